@@ -2,8 +2,11 @@
 //!
 //! **A member exchanges data only with members of its own Raft log, and only an operator's command
 //! makes one log replace another.** No clock takes part: a drill is newer than production.
+//! `rules.rs` has the rules, each with its reason.
 
+pub(crate) mod history;
 pub(crate) mod meeting;
+mod remedy;
 pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
@@ -15,6 +18,8 @@ use std::str::FromStr;
 use thane_wire::wire;
 use thane_wire::wire::Most;
 
+#[doc(hidden)]
+pub use self::history::{HistoryRow, LogHistory, Standing, VoterList};
 use crate::Error;
 
 /// Maximum number of logs that a log lists as replaced.
@@ -94,7 +99,8 @@ pub struct ClusterLog {
     pub recovered_voter: String,
     /// Whether the voters have accepted a write.
     pub is_used: bool,
-    /// Whether it was recovered from a copy of a voter whose original was later seen running.
+    /// Whether it was recovered from a removed voter, or from a copy of a voter while its cluster
+    /// kept working.
     pub is_copy: bool,
     /// The logs whose members may move to this one.
     pub replaces: Vec<LogId>,
@@ -120,6 +126,12 @@ impl ClusterLog {
         self.replaces
             .iter()
             .any(|id| *id == other || id.origin == other.origin && id.origin != self.id.origin)
+    }
+
+    /// Whether this log has adopted one of its own recoveries with this number.
+    pub(crate) fn has_adopted_recovery(&self, recoveries: u64) -> bool {
+        let is_it = |id: &LogId| id.origin == self.id.origin && id.recoveries == recoveries;
+        recoveries > self.id.recoveries && self.replaces.iter().any(is_it)
     }
 
     /// Lets the members of these logs move to this one.
@@ -175,6 +187,33 @@ pub enum LogCommand {
     Adopt(Vec<LogId>),
     /// The operator has configured these voters, sorted by name.
     ExpectVoters(Vec<String>),
+    /// Whether the voter on this member has a Raft log. The node assumes so at its start.
+    VoterHasLog(bool),
+    /// The result of a [`VoterCheck`].
+    VotersResponded {
+        /// The log that this member has refused.
+        refused: LogId,
+        /// The voters that have reported a leader, and the same voters as the check.
+        voters: Vec<String>,
+    },
+}
+
+/// Tells the driver to query the voters, because this member has refused a log on the strength of its
+/// member list, and that list is wrong just after a pause. The driver must respond with
+/// [`LogCommand::VotersResponded`].
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VoterCheck {
+    /// The log that this member has refused.
+    pub refused: LogId,
+    /// The voters that this member knows, sorted by name.
+    pub voters: Vec<String>,
+}
+
+impl VoterCheck {
+    /// Starts the topics layer's notification with a check. No topic's name contains it.
+    pub const PREFIX: &[u8] = b"\n";
 }
 
 /// The row of the topics layer that stores a member's log.
@@ -197,5 +236,9 @@ wire! {
     struct LogId[3] { origin, recoveries, tie_break }
     struct ClusterLog { id, birth, recovered_voter, is_used, is_copy, replaces: Most<REPLACED_MAX> }
     struct LogRow { log, listed_birth }
-    enum LogCommand { 0 Confirm { raft, is_used }, 1 Adopt(ids), 2 ExpectVoters(names), 3 MarkUsed }
+    struct VoterCheck { refused, voters }
+    enum LogCommand {
+        0 Confirm { raft, is_used }, 1 Adopt(ids), 2 ExpectVoters(names), 3 MarkUsed, 4 VoterHasLog(has_log),
+        5 VotersResponded { refused, voters },
+    }
 }

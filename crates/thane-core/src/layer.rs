@@ -58,6 +58,7 @@ pub use self::context::{LayerContext, Refused};
 use crate::api::event::Event;
 use crate::api::member::Member;
 use crate::api::output::StreamId;
+use crate::cluster_log::{ClusterLog, VoterList};
 use crate::trust::record::Record;
 
 /// The former name of [`LayerContext`].
@@ -183,6 +184,12 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// Returns the cluster's Raft log, if this layer knows it.
     #[doc(hidden)]
     fn raft_log(&self) -> Option<RaftLog> {
+        None
+    }
+
+    /// Returns the list of a log's voters, if this layer has it.
+    #[doc(hidden)]
+    fn voter_list(&self, _log: &ClusterLog) -> Option<VoterList> {
         None
     }
 

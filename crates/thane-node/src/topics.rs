@@ -32,6 +32,7 @@ mod history;
 mod notifications;
 pub(crate) mod orderer;
 mod pressure;
+mod voter_check;
 mod voters;
 
 use std::collections::VecDeque;

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use openraft::BasicNode;
 use openraft::entry::EntryPayload;
+use thane::topics::cluster_log::{ClusterLog, LogHistory, Standing};
 use thane_wire::{DecodeError, wire};
 
 use crate::disk::{Content, File, Store as _, Write};
@@ -56,6 +57,8 @@ pub(crate) fn open_existing(folder: &Path) -> Result<(File, Content, (DiskId, u3
 /// Voters that return with their old data stop as soon as they meet a member of the new log. Until
 /// then, two of them can form a quorum and continue the old log.
 ///
+/// Members that know that this voter had been removed refuse the new log, until it adopts theirs.
+///
 /// # Errors
 /// If the directory contains no voter data, or the data cannot be modified.
 pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, String> {
@@ -99,28 +102,11 @@ pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, St
     if !dry_run {
         file.commit(&writes)?;
     }
-    if let Some((stored, recoveries)) = stored.zip(recoveries) {
+    if let Some((mut stored, recoveries)) = stored.zip(recoveries) {
         // The agent must not start under the old ID, in case this directory is a copy.
-        let current = &stored.row.log;
-        let mut log = replaced::binding(&content)
-            .filter(|bound| bound.id != current.id)
-            .unwrap_or_else(|| current.clone());
-        let is_return = log.id != current.id && log.id.origin == current.id.origin;
-        let tie_break = random_disk_id(&thane::Host::default())? as u32 | 1;
-        // Repeating the command must not hide which voter a renamed copy was taken from.
-        let is_repeated = !log.recovered_voter.is_empty() && ends_with_recovery(&content);
-        let original = if is_repeated {
-            log.recovered_voter.clone()
-        } else {
-            former_name
-        };
-        log = log.recovered(original, recoveries, tie_break);
-        if is_return {
-            // The operator has chosen this log over its successor.
-            log.add_replaced(&[current.id]);
-        }
+        let (log, history) = recovered_log(&mut stored, &content, (own, former_name), recoveries)?;
         let value = wire::encode(&log).into();
-        stored.replace(log)?;
+        stored.replace(log, history)?;
         file.commit(&[Write::Set {
             group: 0,
             name: replaced::BINDING,
@@ -128,6 +114,49 @@ pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, St
         }])?;
     }
     Ok(Recovered { last })
+}
+
+/// Returns the member's log after a recovery, and the history by which other members judge it.
+fn recovered_log(
+    stored: &mut StoredLog,
+    content: &Content,
+    (own, former_name): (DiskId, String),
+    recoveries: u64,
+) -> Result<(ClusterLog, LogHistory), String> {
+    let current = stored.row.log.clone();
+    let bound = replaced::binding(content).filter(|bound| bound.id != current.id);
+    let source = bound.unwrap_or_else(|| current.clone());
+    // Repeating the command must not hide which voter a renamed copy was taken from.
+    let is_repeated = !source.recovered_voter.is_empty() && ends_with_recovery(content);
+    let voter = if is_repeated {
+        source.recovered_voter.clone()
+    } else {
+        former_name
+    };
+
+    // A member that has moved on has the history and the voters of another log.
+    let has_moved = source.id != current.id;
+    let mut history = LogHistory::default();
+    let mut standing = Standing::Unknown;
+    if !has_moved {
+        history = stored.history()?;
+        standing = stored.standing_of(&voter)?;
+    }
+    if standing == Standing::Removed && was_just_added(content, own) {
+        // The gossiped list may be older than the entry that has added this voter again.
+        standing = Standing::Unknown;
+    }
+    history.add_recovery(source.id, voter.clone(), standing);
+
+    let tie_break = random_disk_id(&thane::Host::default())? as u32 | 1;
+    let mut log = source.recovered(voter, recoveries, tie_break);
+    // The mark also warns members that do not read the history.
+    log.is_copy = standing == Standing::Removed;
+    if has_moved && log.id.origin == current.id.origin {
+        // The operator has chosen this log over its successor.
+        log.add_replaced(&[current.id]);
+    }
+    Ok((log, history))
 }
 
 /// A recovery's entry is the only change of the voters that starts a term.
@@ -149,21 +178,29 @@ fn ends_with_recovery(content: &Content) -> bool {
 /// `None` if the log does not list it, or cannot be read; [`recover`] reports why.
 pub fn voter_name(folder: &Path) -> Option<String> {
     let (_, content, (own, _)) = open_existing(folder).ok()?;
-    let name_in = |members: &Membership| Some(members.get_node(&own)?.addr.clone());
-    let in_log =
-        content
-            .log
-            .values()
-            .rev()
-            .find_map(|entry| match decode::<Entry>(entry).ok()?.payload {
-                EntryPayload::Membership(members) => name_in(&members),
-                _ => None,
-            });
-    in_log.or_else(|| {
-        // A snapshot starts with its metadata.
-        let meta: SnapshotMeta = decode(content.get(0, SNAPSHOT)?).ok()?;
-        name_in(meta.last_membership.membership())
+    memberships(&content).find_map(|members| Some(members.get_node(&own)?.addr.clone()))
+}
+
+/// Whether the last change of the voters on this disk has given it its vote.
+fn was_just_added(content: &Content, own: DiskId) -> bool {
+    // A change takes two entries, and the first lists both the old and the new voters.
+    memberships(content).take(2).any(|members| {
+        matches!(&members.get_joint_config()[..], [old, new] if !old.contains(&own) && new.contains(&own))
     })
+}
+
+/// Returns the lists of voters on a disk, newest first.
+fn memberships(content: &Content) -> impl Iterator<Item = Membership> {
+    let entries = content.log.values().rev();
+    let in_log = entries.filter_map(|entry| match decode::<Entry>(entry).ok()?.payload {
+        EntryPayload::Membership(members) => Some(members),
+        _ => None,
+    });
+    // A snapshot starts with its metadata.
+    let meta = content
+        .get(0, SNAPSHOT)
+        .and_then(|row| decode::<SnapshotMeta>(row).ok());
+    in_log.chain(meta.map(|meta| meta.last_membership.membership().clone()))
 }
 
 /// Whether the voter in this data directory has met another cluster, or lost its name to another

@@ -3,8 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use bytes::Bytes;
 use thane::storage::{Change, Changes, Storage as _};
-use thane::topics::cluster_log::{ClusterLog, LogRow, ROW_LAYER};
+use thane::topics::cluster_log::{
+    ClusterLog, HistoryRow, LogHistory, LogRow, ROW_LAYER, Standing, stored_voter_list,
+    voter_list_key,
+};
 use thane_storage::DataDir;
 use thane_wire::wire;
 
@@ -98,22 +102,45 @@ impl StoredLog {
             return Ok(None);
         }
         let mut storage = DataDir::open(directory).map_err(|error| error.to_string())?;
-        let rows = storage.rows_from(ROW_LAYER, LogRow::KEY, 1)?;
-        let row = rows
-            .first()
-            .filter(|(key, _)| key == LogRow::KEY)
-            .and_then(|(_, value)| wire::decode(value).ok());
+        let row = read_row(&mut storage, LogRow::KEY)?.and_then(|value| wire::decode(&value).ok());
         Ok(row.map(|row| Self { storage, row }))
     }
 
-    pub(crate) fn replace(mut self, log: ClusterLog) -> Result<(), String> {
+    /// Returns the history of the member's log.
+    pub(crate) fn history(&mut self) -> Result<LogHistory, String> {
+        let value = read_row(&mut self.storage, HistoryRow::KEY)?;
+        let row = value.and_then(|value| wire::decode::<HistoryRow>(&value).ok());
+        let history = row.and_then(|row| row.into_history_of(self.row.log.id));
+        Ok(history.unwrap_or_default())
+    }
+
+    /// Returns what the member's list of voters says about a voter of the member's log.
+    pub(crate) fn standing_of(&mut self, voter: &str) -> Result<Standing, String> {
+        let value = read_row(&mut self.storage, &voter_list_key())?;
+        let list = value.and_then(|value| stored_voter_list(&value, &self.row.log));
+        Ok(list.map_or(Standing::Unknown, |list| list.standing_of(voter)))
+    }
+
+    pub(crate) fn replace(mut self, log: ClusterLog, history: LogHistory) -> Result<(), String> {
+        let history = Change::Put {
+            key: HistoryRow::KEY.into(),
+            value: wire::encode(&HistoryRow::new(log.id, history)).into(),
+        };
         self.row.log = log;
-        let put = Change::Put {
+        let log = Change::Put {
             key: LogRow::KEY.into(),
             value: wire::encode(&self.row).into(),
         };
-        self.storage.write(&[Changes::new(ROW_LAYER, vec![put])])
+        self.storage
+            .write(&[Changes::new(ROW_LAYER, vec![log, history])])
     }
+}
+
+fn read_row(storage: &mut DataDir, key: &[u8]) -> Result<Option<Bytes>, String> {
+    let first = storage.rows_from(ROW_LAYER, key, 1)?.into_iter().next();
+    Ok(first
+        .filter(|(found, _)| found == key)
+        .map(|(_, value)| value))
 }
 
 /// The lowest term that counts as a recovery of this member's log.

@@ -144,6 +144,14 @@ pub(crate) async fn run<M: Member>(
         .command_log(LogCommand::ExpectVoters(setup.voters.clone()))
         .await;
     loop {
+        let may_have_log = match &disk {
+            Some(disk) => has_begun(&disk.content, 0),
+            None => folder.join(FILE).exists(),
+        };
+        member
+            .command_log(LogCommand::VoterHasLog(may_have_log))
+            .await;
+
         let open_disk = match disk.take() {
             Some(disk) => disk,
             None => match wait_and_open(&member, folder, &setup, &opened).await {
@@ -276,6 +284,7 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
         tasks.spawn(bootstrap(member.clone(), own, setup, raft_groups.clone()));
     }
     drop(content);
+    tasks.spawn(Arc::clone(&raft_groups[0]).report_log());
     let mut failures = JoinSet::new();
     failures.spawn(predecessor::discovered(raft_groups.clone()));
     failures.spawn(Arc::clone(&raft_groups[0]).replaced());

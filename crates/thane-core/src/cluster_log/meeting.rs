@@ -2,17 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use super::ClusterLog;
+use super::{ClusterLog, LogHistory, VoterList};
 
 /// One of the two members in a [`Meeting`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Side {
     pub(crate) name: String,
     pub(crate) log: ClusterLog,
+    pub(crate) history: LogHistory,
     /// The voters that this member knows, sorted by name.
     pub(crate) voters: Vec<String>,
-    /// The voters, and the other side's recovered voter, if they run on this side only. A machine
-    /// that both sides list has changed sides, and one of the lists is outdated.
+    /// The voters that run on this side only. For the member that decides, this also covers the
+    /// peer's recovered voter. A machine that both sides list has changed sides, and one of the
+    /// lists is outdated.
     pub(crate) running: BTreeSet<String>,
     /// Whether this member lists a majority of its voters as alive, on whichever side they are.
     pub(crate) lists_quorum: bool,
@@ -25,18 +27,30 @@ impl Side {
         self.voters.iter().any(|voter| voter == name)
     }
 
+    fn is_running_voter(&self, name: &str) -> bool {
+        self.has_voter(name) && self.running.contains(name)
+    }
+
     pub(super) fn running_voters(&self) -> usize {
         let running = self.voters.iter().filter(|it| self.running.contains(*it));
         running.count()
     }
 }
 
-/// What a member knows when it exchanges state with a peer.
+/// The facts that a member has when it exchanges state with a peer.
 #[derive(Debug, Clone, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is a separate piece of evidence"
+)]
 pub(crate) struct Meeting {
     /// The member that decides.
     pub(crate) own: Side,
     pub(crate) peer: Side,
+    /// This member's list of voters, unless that list is left over from another log.
+    pub(crate) voter_list: Option<VoterList>,
+    /// Whether this member's voter is known to have no Raft log.
+    pub(crate) lacks_raft_log: bool,
     /// The voters in this member's settings, sorted by name.
     pub(crate) configured_voters: Vec<String>,
     /// Whether this member lists the peer as alive, at this address.
@@ -50,7 +64,7 @@ pub(crate) struct Meeting {
 
 impl Meeting {
     /// Whether a majority of this member's voters runs on its side.
-    pub(super) fn has_quorum(&self) -> bool {
+    pub(crate) fn has_quorum(&self) -> bool {
         2 * self.own.running_voters() > self.own.voters.len() && !self.has_resigned()
     }
 
@@ -95,8 +109,71 @@ impl Meeting {
         is_sibling && is_same_voter && is_proven
     }
 
+    /// Whether the peer's log was last recovered from a voter with this member's name.
+    pub(super) fn is_recovered_voter(&self) -> bool {
+        self.peer.log.recovered_voter == self.own.name
+    }
+
     /// Whether the voter from which the peer's log was recovered still runs on this side.
     pub(super) fn has_original(&self) -> bool {
-        self.own.running.contains(&self.peer.log.recovered_voter)
+        let is_only_its_name = self.is_recovered_voter() && self.is_returning_empty();
+        self.own.running.contains(&self.peer.log.recovered_voter) && !is_only_its_name
+    }
+
+    /// Whether this member has restarted from an older image without its Raft log, so that it proves
+    /// nothing about its voter. A voter that is only being repaired has a quorum around it, or a
+    /// namesake on the other side.
+    pub(super) fn is_returning_empty(&self) -> bool {
+        let Self { own, peer, .. } = self;
+        let others = own.running_voters() - usize::from(own.is_running_voter(&own.name));
+        let others_have_quorum = 2 * others > own.voters.len();
+        let has_namesake = peer.name == own.name || peer.running.contains(&own.name);
+        self.lacks_raft_log && !others_have_quorum && !has_namesake
+    }
+
+    /// Returns the voter with whose recovery the peer's log has left this member's, if that is known.
+    pub(super) fn first_recovered_voter(&self) -> Option<&str> {
+        let Self { own, peer, .. } = self;
+        if let Some(recovery) = peer.history.recovery_of(own.log.id) {
+            return Some(&recovery.voter);
+        }
+        let is_next = peer.log.id.recoveries.checked_sub(1) == Some(own.log.id.recoveries);
+        let voter = &*peer.log.recovered_voter;
+        (is_next && !voter.is_empty()).then_some(voter)
+    }
+
+    /// Whether the peer's log is an adopted recovery under a new ID. A Thane 0.1.3 voter keeps such a
+    /// log when its member moves here, and then reports it as a recovery without a tie break.
+    pub(super) fn is_adopted_recovery_again(&self) -> bool {
+        let own = &self.own.log;
+        let theirs = &self.peer.log;
+        let is_unnamed = theirs.id.tie_break == 0 && theirs.birth == own.birth;
+        self.is_recovery() && is_unnamed && own.has_adopted_recovery(theirs.id.recoveries)
+    }
+
+    /// Whether this member's cluster works, and has adopted the peer's log.
+    pub(crate) fn awaits_peer(&self) -> bool {
+        self.own.log.lists(self.peer.log.id) && self.own.lists_quorum
+    }
+
+    /// Whether the cluster from which this member's log was recovered has stored a refusal of it.
+    /// Other refusals say nothing about this log: a drill that keeps running refuses production too.
+    pub(crate) fn is_refused_by_source(&self) -> bool {
+        let Self { own, peer, .. } = self;
+        let is_recorded = own.history.recovery_of(peer.log.id).is_some();
+        // An earlier release leaves no record of its recoveries.
+        let is_plausible = peer.log.precedes(&own.log)
+            && !peer.log.is_copy
+            && !own.history.has_recovery_at(peer.log.id.recoveries);
+        (is_recorded || is_plausible) && peer.history.refuses(&own.log, &own.history)
+    }
+
+    /// Returns the meeting as it would have been if only these voters had been listed as alive.
+    pub(crate) fn with_running(mut self, voters: Vec<String>) -> Self {
+        self.own.running = voters.into_iter().collect();
+        // A voter that both sides name is a sign of two clusters only while it runs here.
+        let mut shared = self.own.voters.iter().filter(|it| self.peer.has_voter(it));
+        self.are_rivals &= shared.all(|it| self.own.running.contains(it));
+        self
     }
 }

@@ -1,9 +1,9 @@
 //! The rules by which a member decides whether it moves to a peer's log.
 
-use super::LogId;
 use super::meeting::Meeting;
+use super::{LogId, Standing};
 
-/// What a member does about a peer's log.
+/// A member's decision about a peer's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Same,
@@ -22,12 +22,18 @@ pub(crate) enum Succession {
 /// Why a member keeps its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refusal {
+    /// This cluster has refused the peer's log before, while it was working.
+    Stored,
+    /// This cluster has a quorum, and the peer comes from an older copy of its recovered voter.
+    Fork,
     /// The peer has yet to follow this log's recovery.
     PeerIsBehind,
     /// Neither log continues the other, and no operator has chosen between them.
     Separate,
     /// An operator has chosen this log over the peer's.
     AdoptedHere,
+    /// The voter that was recovered had been removed.
+    RemovedVoter,
     /// The voter that was recovered still runs on this side.
     OriginalRuns,
     /// No voter is missing on this side.
@@ -38,18 +44,39 @@ pub(crate) enum Refusal {
     Copy,
 }
 
+impl Refusal {
+    /// Whether this refusal rests on evidence that a restart or a partition can hide, and would then
+    /// turn into a move. The other refusals need no memory, or mean "not yet".
+    const fn needs_storing(self) -> bool {
+        match self {
+            Self::Fork
+            | Self::RemovedVoter
+            | Self::OriginalRuns
+            | Self::AllVotersRun
+            | Self::Rival => true,
+            Self::Stored | Self::PeerIsBehind | Self::Separate | Self::AdoptedHere | Self::Copy => {
+                false
+            }
+        }
+    }
+}
+
 type Rule = fn(&Meeting) -> Option<Verdict>;
 
 /// The first rule that applies decides. If none does, the logs are [separate](Refusal::Separate).
 pub(super) const RULES: &[Rule] = &[
     same_log,
     adopted,
+    refused_before,
     restored_without_id,
     recovered_again_from_older_copy,
+    older_copy_meets_quorum,
     never_used,
     peer_is_behind,
     // The rest is about recoveries of this member's log.
     adopted_here,
+    removed_voter,
+    unknown_to_quorum,
     original_runs,
     all_voters_run,
     unnamed_rival,
@@ -62,6 +89,13 @@ impl Meeting {
         let verdict = RULES.iter().find_map(|rule| rule(self));
         verdict.unwrap_or(Verdict::Refuse(Refusal::Separate))
     }
+
+    /// Whether this is a working cluster's refusal of a recovery. Without a quorum, this side may be
+    /// the one that is left over, and must remain able to follow.
+    pub(crate) fn is_lasting_refusal(&self) -> bool {
+        let needs_storing = matches!(self.verdict(), Verdict::Refuse(why) if why.needs_storing());
+        needs_storing && self.has_quorum()
+    }
 }
 
 fn same_log(meeting: &Meeting) -> Option<Verdict> {
@@ -73,6 +107,14 @@ fn same_log(meeting: &Meeting) -> Option<Verdict> {
 fn adopted(meeting: &Meeting) -> Option<Verdict> {
     let applies = meeting.is_adopted() && meeting.is_stranded();
     applies.then_some(Verdict::Follow(Succession::Replaced))
+}
+
+/// A working cluster has shown that the recovery was not needed. That stays true when its voters
+/// restart, pause or are cut off, so only an adoption ends the refusal.
+fn refused_before(meeting: &Meeting) -> Option<Verdict> {
+    let Meeting { own, peer, .. } = meeting;
+    let applies = own.history.refuses(&peer.log, &peer.history) && !meeting.is_adopted();
+    applies.then_some(Verdict::Refuse(Refusal::Stored))
 }
 
 /// The other side has restored a backup that does not name its log, and so may be of any cluster.
@@ -89,6 +131,12 @@ fn restored_without_id(meeting: &Meeting) -> Option<Verdict> {
 fn recovered_again_from_older_copy(meeting: &Meeting) -> Option<Verdict> {
     let applies = meeting.is_fork() && meeting.is_stranded() && !meeting.has_original();
     applies.then_some(Verdict::Follow(Succession::Replaced))
+}
+
+/// That procedure stops all other voters first, so a quorum that meets such a copy meets a drill.
+fn older_copy_meets_quorum(meeting: &Meeting) -> Option<Verdict> {
+    let applies = meeting.is_fork() && meeting.has_quorum() && !meeting.is_adopted();
+    applies.then_some(Verdict::Refuse(Refusal::Fork))
 }
 
 /// A log without writes has nothing to lose. It gives way to the log that its members should have
@@ -124,8 +172,43 @@ fn peer_is_behind(meeting: &Meeting) -> Option<Verdict> {
 
 /// An operator has adopted the recovered log here, or has returned from it to this one.
 fn adopted_here(meeting: &Meeting) -> Option<Verdict> {
-    let applies = meeting.is_recovery() && meeting.own.log.lists(meeting.peer.log.id);
+    let is_listed = meeting.is_recovery() && meeting.own.log.lists(meeting.peer.log.id);
+    let applies = is_listed || meeting.is_adopted_recovery_again();
     applies.then_some(Verdict::Refuse(Refusal::AdoptedHere))
+}
+
+/// A removed voter has none of the writes since its removal. It is not enough that this member's
+/// list omits the voter, because the member may have missed its addition.
+fn removed_voter(meeting: &Meeting) -> Option<Verdict> {
+    let Meeting { own, peer, .. } = meeting;
+    if !meeting.is_recovery() || meeting.is_adopted() {
+        return None;
+    }
+
+    let list = meeting.voter_list.as_ref();
+    let recovery = peer.history.recovery_of(own.log.id);
+    let voter = recovery.map_or(&peer.log.recovered_voter, |it| &it.voter);
+    let was_removed = match recovery.map_or(Standing::Unknown, |it| it.standing) {
+        Standing::Removed => true,
+        Standing::Listed(version) => list.is_some_and(|it| it.has_removed_since(version, voter)),
+        Standing::Unknown => list.is_some_and(|it| it.standing_of(voter) == Standing::Removed),
+    };
+    was_removed.then_some(Verdict::Refuse(Refusal::RemovedVoter))
+}
+
+/// Earlier releases record neither removals nor what a recovered voter knew. But a quorum takes part
+/// in every addition, so a voter that it does not list has been removed.
+fn unknown_to_quorum(meeting: &Meeting) -> Option<Verdict> {
+    let Meeting { own, peer, .. } = meeting;
+    let recovery = peer.history.recovery_of(own.log.id);
+    let is_recorded = recovery.is_some_and(|it| it.standing != Standing::Unknown);
+    if !meeting.is_recovery() || meeting.is_adopted() || is_recorded {
+        return None;
+    }
+
+    let is_unlisted = !own.has_voter(meeting.first_recovered_voter()?);
+    let applies = is_unlisted && meeting.has_quorum() && !meeting.is_returning_empty();
+    applies.then_some(Verdict::Refuse(Refusal::RemovedVoter))
 }
 
 /// A recovered voter cannot be on both sides, so the other side comes from a copy of its disk.
@@ -140,7 +223,7 @@ fn all_voters_run(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, peer, .. } = meeting;
     let is_named = meeting.is_recovery() && !peer.log.recovered_voter.is_empty();
     let is_intact = meeting.has_quorum() && own.running_voters() == own.voters.len();
-    let applies = is_named && is_intact && !meeting.is_adopted();
+    let applies = is_named && is_intact && !meeting.is_adopted() && !meeting.is_returning_empty();
     applies.then_some(Verdict::Refuse(Refusal::AllVotersRun))
 }
 
@@ -150,9 +233,13 @@ fn unnamed_rival(meeting: &Meeting) -> Option<Verdict> {
     (is_unnamed && meeting.are_rivals).then_some(Verdict::Refuse(Refusal::Rival))
 }
 
-/// A copy that has met its original stays a copy, even if the original stops later.
+/// A refused log marks itself, which warns members that were away or run Thane 0.1.3. An adoption
+/// overrides the mark if the voter was removed. A current voter's copy is more likely a drill, and
+/// has to wait until this side is [stranded](adopted).
 fn known_copy(meeting: &Meeting) -> Option<Verdict> {
-    let applies = meeting.is_recovery() && meeting.peer.log.is_copy;
+    let Meeting { own, peer, .. } = meeting;
+    let is_overridden = meeting.is_adopted() && !own.has_voter(&peer.log.recovered_voter);
+    let applies = meeting.is_recovery() && peer.log.is_copy && !is_overridden;
     applies.then_some(Verdict::Refuse(Refusal::Copy))
 }
 

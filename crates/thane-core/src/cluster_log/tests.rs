@@ -1,213 +1,550 @@
-//! Random histories of recoveries, rebuilds, drills and absences, without packets.
+//! Random histories of recoveries, rebuilds, drills, mistakes and absences, without packets.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::history::{RECOVERIES_MAX, REFUSED_MAX};
 use super::meeting::{Meeting, Side};
-use super::rules::Verdict;
+use super::rules::{RULES, Refusal, Succession, Verdict};
 use super::*;
 use crate::util::rng::Rng;
 
+/// Production's hosts. Those that vote after a rebuild are the seeds of every host.
 const NAMES: [&str; 6] = ["a", "b", "c", "m", "n", "o"];
-const VOTERS: usize = 3;
+const SEEDS: usize = 3;
 const PRODUCTION: usize = 0;
+const HISTORIES: u64 = 16;
+/// A bug must show within this many histories.
+const HISTORIES_PER_BUG: u64 = 300;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
     None,
     NewerRestoreWins,
     FollowsStrangers,
+    ForgetsRefusals,
+    ForgetsRemovals,
 }
 
-#[derive(Debug, Clone)]
+/// The release that runs a recovery, which decides what the new log says about it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Release {
+    Current,
+    WithoutHistory,
+    WithoutVoterName,
+}
+
+#[derive(Debug, Clone, Default)]
 struct Host {
-    name: &'static str,
+    name: String,
     log: ClusterLog,
-    /// The log for which this host votes.
-    votes_for: Option<LogId>,
-    is_up: bool,
+    history: LogHistory,
+    list: VoterList,
+    /// The rank of the latest restore.
+    restore: u32,
+    is_down: bool,
     side: bool,
     /// The realms whose data this host has.
     data: BTreeSet<usize>,
+}
+
+impl Host {
+    fn recover(&mut self, name: &str, release: Release, tie_break: u32) {
+        let mut voter = std::mem::replace(&mut self.name, name.into());
+        let mut tie_break = tie_break | 1;
+        let standing = self.list.standing_of(&voter);
+        self.history
+            .add_recovery(self.log.id, voter.clone(), standing);
+        if release != Release::Current {
+            self.history = LogHistory::default();
+        }
+        if release == Release::WithoutVoterName {
+            voter.clear();
+            tie_break = 0;
+        }
+        let recoveries = self.log.id.recoveries + 1;
+        self.log = self.log.clone().recovered(voter, recoveries, tie_break);
+        self.list = changed(&self.list, vec![name.into()]);
+    }
+}
+
+fn changed(list: &VoterList, mut voters: Vec<String>) -> VoterList {
+    voters.sort();
+    voters.dedup();
+    list.clone().changed_to(voters)
 }
 
 struct History {
     rng: Rng,
     bug: Bug,
     hosts: Vec<Host>,
+    /// The host with the log that the operator has last chosen for production.
+    chosen: usize,
     /// Every log that production has had, and so may have a backup of.
     logs: Vec<ClusterLog>,
-    births: u64,
+    births: u32,
+    /// The positions of the rules that have decided a meeting.
+    decisive: BTreeSet<usize>,
 }
 
 impl History {
-    fn restored_log(&mut self) -> ClusterLog {
+    fn new(seed: u64, bug: Bug) -> Self {
+        let mut history = Self {
+            rng: Rng::new(seed.into()),
+            bug,
+            hosts: Vec::new(),
+            chosen: 0,
+            logs: Vec::new(),
+            births: 0,
+            decisive: BTreeSet::new(),
+        };
+        history.hosts = history.restored_cluster(PRODUCTION);
+        history.choose(0);
+        history
+    }
+
+    fn choose(&mut self, at: usize) {
+        self.chosen = at;
+        self.logs.push(self.hosts[at].log.clone());
+    }
+
+    /// Returns new hosts that have restored one of production's backups.
+    fn restored_cluster(&mut self, realm: usize) -> Vec<Host> {
         self.births += 1;
         let mut log = ClusterLog {
-            id: LogId::of_raft(self.births),
+            id: LogId::of_raft(self.births.into()),
+            birth: self.births.into(),
             is_used: true,
             ..ClusterLog::default()
         };
-        if let Some(saved) = self.logs.get(self.rng.below(self.logs.len().max(1))) {
-            log.add_replaced(&[&saved.replaces[..], &[saved.id]].concat());
+        match self.logs.get(self.rng.below(self.logs.len() + 1)) {
+            Some(saved) => log.add_replaced(&[&saved.replaces[..], &[saved.id]].concat()),
+            None if self.logs.is_empty() => {}
+            None => log.add_replaced(&[LogId::UNKNOWN]),
         }
-        log
-    }
-
-    fn host(at: usize, realm: usize, log: &ClusterLog) -> Host {
-        Host {
-            name: NAMES[at],
+        let voters = NAMES[..SEEDS].iter().map(ToString::to_string).collect();
+        let list = changed(&VoterList::default(), voters);
+        let host = |name: &&str| Host {
+            name: name.to_string(),
             log: log.clone(),
-            votes_for: (at < VOTERS).then_some(log.id),
-            is_up: true,
-            side: false,
+            list: list.clone(),
+            restore: self.births,
             data: [realm].into(),
-        }
+            ..Host::default()
+        };
+        NAMES.iter().map(host).collect()
     }
 
     fn side(&self, host: &Host) -> Side {
-        let live = self
-            .hosts
-            .iter()
-            .filter(|it| it.is_up && it.side == host.side && it.log.id == host.log.id);
-        let voters = match host.log.id.recoveries {
-            0 => NAMES[..VOTERS].iter().map(ToString::to_string).collect(),
-            _ => vec![host.log.recovered_voter.clone()],
-        };
-        Side {
-            name: host.name.into(),
+        let is_reached =
+            |it: &&Host| !it.is_down && it.side == host.side && it.log.id == host.log.id;
+        let mut side = Side {
+            name: host.name.clone(),
             log: host.log.clone(),
-            voters,
-            running: live.map(|it| it.name.into()).collect(),
-            ..Side::default()
-        }
-    }
-
-    fn follows(&self, host: &Host, peer: &Host, is_invited: bool) -> bool {
-        let meeting = Meeting {
-            own: self.side(host),
-            peer: self.side(peer),
-            is_sought: is_invited || self.bug == Bug::FollowsStrangers,
-            ..Meeting::default()
+            history: host.history.clone(),
+            voters: host.list.voters.clone(),
+            running: self
+                .hosts
+                .iter()
+                .filter(is_reached)
+                .map(|it| it.name.clone())
+                .collect(),
+            lists_quorum: false,
+            restore: host.restore,
         };
-        let is_newer =
-            self.bug == Bug::NewerRestoreWins && peer.log.id > host.log.id && meeting.is_stranded();
-        is_newer || matches!(meeting.verdict(), Verdict::Follow(_))
+        side.lists_quorum = 2 * side.running_voters() > side.voters.len();
+        side
     }
 
-    /// Every realm has production's voters as its seeds.
+    fn meeting(&self, at: usize, peer: usize, is_sought: bool) -> Meeting {
+        let own = self.side(&self.hosts[at]);
+        let peer = self.side(&self.hosts[peer]);
+        let list = &self.hosts[at].list;
+        let configured_like = if own.log.is_used { at } else { self.chosen };
+        Meeting {
+            voter_list: (self.bug != Bug::ForgetsRemovals).then(|| list.clone()),
+            configured_voters: self.hosts[configured_like].list.voters.clone(),
+            is_sought: is_sought || self.bug == Bug::FollowsStrangers,
+            are_rivals: own.lists_quorum && !own.voters.iter().any(|name| peer.has_voter(name)),
+            own,
+            peer,
+            ..Meeting::default()
+        }
+    }
+
+    /// Returns whether a host has the peer's log after it has decided, as the node does.
+    fn decide(&mut self, at: usize, peer: usize, is_sought: bool) -> bool {
+        let meeting = self.meeting(at, peer, is_sought);
+        self.decisive
+            .extend(RULES.iter().position(|rule| rule(&meeting).is_some()));
+        let is_newer = meeting.peer.log.id > meeting.own.log.id && meeting.is_stranded();
+        let verdict = match self.bug {
+            Bug::NewerRestoreWins if is_newer => Verdict::Follow(Succession::Replaced),
+            _ => meeting.verdict(),
+        };
+
+        let is_stored = meeting.is_lasting_refusal() && self.is_confirmed(meeting.clone());
+        let peer = self.hosts[peer].clone();
+        let host = &mut self.hosts[at];
+        match verdict {
+            Verdict::Same => {
+                host.log.merge(&peer.log);
+                host.history.merge(&peer.history);
+                if peer.list.version > host.list.version {
+                    host.list = peer.list;
+                }
+            }
+            Verdict::Follow(_) => {
+                host.log = peer.log;
+                host.history = peer.history;
+                host.list = peer.list;
+                host.restore = peer.restore;
+            }
+            Verdict::Refuse(refusal) => {
+                if is_stored && self.bug != Bug::ForgetsRefusals {
+                    host.history.add_refusal(&peer.log);
+                }
+                host.log.is_copy |=
+                    refusal == Refusal::PeerIsBehind && meeting.is_refused_by_source();
+                return false;
+            }
+        }
+        true
+    }
+
+    /// A voter counts only if it runs, and agrees on the voters.
+    fn is_confirmed(&self, meeting: Meeting) -> bool {
+        let own = &meeting.own;
+        let agrees = |it: &&Host| it.log.id == own.log.id && it.list.voters == own.voters;
+        let names = self.hosts.iter().filter(agrees).map(|it| it.name.clone());
+        let voters = names.filter(|name| own.has_voter(name) && own.running.contains(name));
+        let voters = voters.collect();
+        meeting.with_running(voters).is_lasting_refusal()
+    }
+
     fn dial(&mut self, from: usize, to: usize) {
-        let [mut one, mut other] = [from, to].map(|at| self.hosts[at].clone());
-        if !one.is_up || !other.is_up || one.side != other.side {
+        let [one, other] = [from, to].map(|at| &self.hosts[at]);
+        if one.is_down || other.is_down || one.side != other.side {
             return;
         }
-        if one.log.id == other.log.id {
-            other.log.merge(&one.log);
-        } else if self.follows(&other, &one, false) {
-            other.log = one.log;
-        } else if !self.follows(&one, &other, to < VOTERS) {
-            return;
+        let is_admitted = self.decide(to, from, false);
+        if self.decide(from, to, to < SEEDS) || is_admitted {
+            let data = &self.hosts[from].data | &self.hosts[to].data;
+            self.hosts[from].data.clone_from(&data);
+            self.hosts[to].data = data;
         }
-        one.log = other.log.clone();
-        one.data.extend(&other.data);
-        other.data.extend(&one.data);
-        self.hosts[from] = one;
-        self.hosts[to] = other;
+    }
+
+    /// Brings all of production's hosts together. The operator adopts those that a rebuild has left
+    /// behind, but members must follow a recovery by themselves.
+    fn gather(&mut self) {
+        for host in &mut self.hosts[..NAMES.len()] {
+            host.is_down = false;
+            host.side = false;
+        }
+        let chosen = self.chosen;
+        for at in 0..NAMES.len() {
+            let id = self.hosts[at].log.id;
+            if id.origin != self.hosts[chosen].log.id.origin {
+                self.hosts[chosen].log.add_replaced(&[id]);
+            }
+            self.decide(at, chosen, true);
+            self.decide(chosen, at, false);
+        }
+        for at in 0..NAMES.len() {
+            self.decide(at, chosen, true);
+        }
+    }
+
+    /// Gathers production, and returns a copy of one of its voters.
+    fn copy_voter(&mut self) -> Host {
+        self.gather();
+        let voters = &self.hosts[self.chosen].list.voters;
+        let name = &voters[self.rng.below(voters.len())];
+        let voter = self.hosts.iter().find(|host| host.name == *name).unwrap();
+        Host {
+            data: [self.hosts.len()].into(),
+            ..voter.clone()
+        }
+    }
+
+    /// The previous voters take part in a change, so they know of it.
+    fn change_voters(&mut self, change: impl FnOnce(&mut Vec<String>)) {
+        let chosen = self.hosts[self.chosen].clone();
+        let mut voters = chosen.list.voters.clone();
+        change(&mut voters);
+        let list = changed(&chosen.list, voters);
+        for host in &mut self.hosts[..NAMES.len()] {
+            let takes_part = host.name == chosen.name || chosen.list.voters.contains(&host.name);
+            if takes_part && host.log.id == chosen.log.id {
+                host.list = list.clone();
+            }
+        }
+    }
+
+    /// Starts a host that meets production while production works.
+    fn start_nearby(&mut self, host: Host) {
+        // Without a tie break, an earlier mistake may have the same ID, and would pass for a voter.
+        self.hosts.retain(|it| it.log.id != host.log.id);
+        let at = self.hosts.len();
+        self.hosts.push(host);
+        self.dial(at, self.chosen);
+        self.gather();
+    }
+
+    fn recover(&mut self, at: usize) {
+        let chosen = &self.hosts[self.chosen];
+        let host = &self.hosts[at];
+        let is_current = host.log.id == chosen.log.id && host.list == chosen.list;
+        if is_current && host.list.voters.contains(&host.name) {
+            self.hosts[at].recover(NAMES[at], Release::Current, self.rng.u32());
+            self.hosts[at].is_down = false;
+            self.choose(at);
+        }
+    }
+
+    fn rebuild(&mut self) {
+        // The old voters are lost, and each other member may be away.
+        for (at, host) in self.restored_cluster(PRODUCTION).into_iter().enumerate() {
+            let is_voter = |it: &Host| it.list.voters.contains(&host.name);
+            if at < SEEDS || self.hosts[..NAMES.len()].iter().any(is_voter) || self.rng.unit() < 0.5
+            {
+                self.hosts[at] = host;
+            }
+        }
+        self.choose(0);
+        if self.hosts[0].log.lists(LogId::UNKNOWN) {
+            // Such a backup may be of any cluster, so the members of a drill would follow it too.
+            self.hosts.truncate(NAMES.len());
+        }
+    }
+
+    /// Recovers a voter, and then recovers an older copy of the same voter in its place.
+    fn return_to_older_copy(&mut self) {
+        let mut copy = self.copy_voter();
+        let at = NAMES.iter().position(|name| *name == copy.name).unwrap();
+        self.recover(at);
+        self.gather();
+        copy.recover(NAMES[at], Release::Current, self.rng.u32());
+        if self.rng.unit() < 0.5 {
+            return self.start_nearby(copy);
+        }
+        copy.data = [PRODUCTION].into();
+        self.hosts[at] = copy;
+        self.choose(at);
+        self.gather();
+    }
+
+    fn recover_copy(&mut self, release: Release) {
+        let mut copy = self.copy_voter();
+        for _ in 0..=self.rng.below(2) {
+            copy.recover("copy", release, self.rng.u32());
+        }
+        self.start_nearby(copy);
+    }
+
+    /// Adopts a copy that production has never met, and lets it return once it has resigned.
+    fn adopt_copy(&mut self) {
+        let mut copy = self.copy_voter();
+        copy.recover("copy", Release::Current, self.rng.u32());
+        copy.data = [PRODUCTION].into();
+        self.hosts[self.chosen].log.add_replaced(&[copy.log.id]);
+        self.start_nearby(copy);
+
+        let mut meeting = self.meeting(self.hosts.len() - 1, self.chosen, true);
+        meeting.configured_voters.clone_from(&meeting.peer.voters);
+        let is_back = meeting.verdict() == Verdict::Follow(Succession::Replaced);
+        assert!(is_back || self.bug != Bug::None);
+        self.hosts.pop();
+    }
+
+    fn recover_removed_voter(&mut self, release: Release) {
+        let mut stale = self.copy_voter();
+        let name = stale.name.clone();
+        let successor = NAMES.iter().find(|it| **it != name).unwrap();
+        self.change_voters(|voters| {
+            voters.retain(|voter| *voter != name);
+            voters.push(successor.to_string());
+        });
+        self.gather();
+
+        stale.recover(&name, release, self.rng.u32());
+        if release == Release::Current {
+            return self.hosts.push(stale);
+        }
+        // Earlier releases have not recorded the removal either, so only a quorum can refuse.
+        for host in &mut self.hosts[..NAMES.len()] {
+            host.list.removals.clear();
+        }
+        self.start_nearby(stale);
+    }
+
+    /// Starts a member that was configured as its own voter, and has since been corrected.
+    fn correct_settings(&mut self) {
+        self.gather();
+        self.births += 1;
+        let mut host = Host {
+            name: "new".into(),
+            list: changed(&VoterList::default(), vec!["new".into()]),
+            ..Host::default()
+        };
+        host.log.id = LogId::of_raft(self.births.into());
+        self.start_nearby(host);
+        let host = self.hosts.pop().unwrap();
+        assert!(self.bug != Bug::None || host.log.id == self.hosts[self.chosen].log.id);
     }
 
     fn step(&mut self) {
         let at = self.rng.below(self.hosts.len());
-        let voter = at % VOTERS;
-        let current = self.logs[self.logs.len() - 1].clone();
-        match self.rng.below(10) {
-            0 if self.hosts[voter].votes_for == Some(current.id) => {
-                let log = current.clone().recovered(
-                    NAMES[voter].into(),
-                    current.id.recoveries + 1,
-                    self.rng.u32(),
-                );
-                self.hosts[voter] = Self::host(voter, PRODUCTION, &log);
-                self.logs.push(log);
+        let member = at % NAMES.len();
+        let releases = [
+            Release::Current,
+            Release::WithoutHistory,
+            Release::WithoutVoterName,
+        ];
+        let release = releases[self.rng.below(releases.len())];
+        match self.rng.below(24) {
+            0 | 1 => self.recover(member),
+            2 => self.rebuild(),
+            3 => {
+                let drill = self.restored_cluster(self.hosts.len());
+                self.hosts.extend(drill.into_iter().take(SEEDS + 1));
             }
-            1 => {
-                let log = self.restored_log();
-                for at in (0..NAMES.len()).filter(|at| *at < VOTERS || self.rng.unit() < 0.5) {
-                    self.hosts[at] = Self::host(at, PRODUCTION, &log);
-                }
-                self.logs.push(log);
+            4 | 5 if self.hosts[member].log.id == self.hosts[self.chosen].log.id => {
+                self.change_voters(|voters| voters.push(NAMES[member].into()));
             }
-            2 => {
-                let log = self.restored_log();
-                let realm = self.hosts.len();
-                self.hosts
-                    .extend((0..=VOTERS).map(|at| Self::host(at, realm, &log)));
-            }
-            3 | 4 => self.hosts[at].side ^= true,
-            _ => self.hosts[at].is_up ^= true,
+            6 => self.return_to_older_copy(),
+            7 => self.recover_copy(release),
+            8 => self.recover_removed_voter(release),
+            9 => self.correct_settings(),
+            10 => self.adopt_copy(),
+            11..=15 => self.hosts[at].side ^= true,
+            _ => self.hosts[at].is_down ^= true,
         }
         for _ in 0..20 {
             let [from, to] = [0; 2].map(|_| self.rng.below(self.hosts.len()));
             self.dial(from, to);
         }
     }
-}
 
-/// Returns whether production has kept only its own data, and has all its members in the end.
-fn stays_whole(seed: u64, bug: Bug) -> bool {
-    let mut history = History {
-        rng: Rng::new(seed.into()),
-        bug,
-        hosts: Vec::new(),
-        logs: Vec::new(),
-        births: 0,
-    };
-    let log = history.restored_log();
-    history
-        .hosts
-        .extend((0..NAMES.len()).map(|at| History::host(at, PRODUCTION, &log)));
-    history.logs.push(log);
-    for _ in 0..40 {
-        history.step();
-        if history.hosts[..NAMES.len()]
+    /// Returns whether production has kept only its own data, and has all its members in the end.
+    fn stays_whole(&mut self) -> bool {
+        for _ in 0..40 {
+            self.step();
+            if self.hosts[..NAMES.len()].iter().any(|it| it.data.len() > 1) {
+                return false;
+            }
+        }
+        self.gather();
+        let current = self.logs[self.logs.len() - 1].id;
+        self.hosts[..NAMES.len()]
             .iter()
-            .any(|host| host.data.len() > 1)
-        {
-            return false;
-        }
+            .all(|it| it.log.id == current)
     }
-
-    history.hosts.truncate(NAMES.len());
-    for host in &mut history.hosts {
-        host.is_up = true;
-        host.side = false;
-    }
-    let current = history.logs[history.logs.len() - 1].id;
-    let seed = history
-        .hosts
-        .iter()
-        .position(|host| host.log.id == current)
-        .unwrap();
-    for at in 0..NAMES.len() {
-        let refused = history.hosts[at].log.id;
-        if refused.origin != current.origin {
-            history.hosts[seed].log.add_replaced(&[refused]);
-        }
-        history.dial(at, seed);
-    }
-    history.hosts.iter().all(|host| host.log.id == current)
 }
 
 #[test]
 fn production_takes_no_foreign_data_and_adoption_lets_every_member_return() {
-    assert_eq!((0..300).find(|seed| !stays_whole(*seed, Bug::None)), None);
+    let mut decisive = BTreeSet::new();
+    for seed in 0..HISTORIES {
+        let mut history = History::new(seed, Bug::None);
+        assert!(history.stays_whole(), "seed {seed}");
+        decisive.append(&mut history.decisive);
+    }
+    assert_eq!(
+        decisive,
+        (0..RULES.len()).collect(),
+        "every rule is reached"
+    );
 }
 
 #[test]
 fn the_histories_catch_planted_bugs() {
-    for bug in [Bug::NewerRestoreWins, Bug::FollowsStrangers] {
-        assert!((0..300).any(|seed| !stays_whole(seed, bug)), "{bug:?}");
+    for bug in [
+        Bug::NewerRestoreWins,
+        Bug::FollowsStrangers,
+        Bug::ForgetsRefusals,
+        Bug::ForgetsRemovals,
+    ] {
+        let is_caught = (0..HISTORIES_PER_BUG).any(|seed| !History::new(seed, bug).stays_whole());
+        assert!(is_caught, "{bug:?}");
     }
+}
+
+/// Returns the meeting of voter a with a copy of c, while all hosts run.
+fn meeting_with_copy() -> Meeting {
+    let mut history = History::new(0, Bug::None);
+    let mut copy = history.hosts[2].clone();
+    copy.recover("copy", Release::Current, 1);
+    history.hosts.push(copy);
+    history.meeting(0, NAMES.len(), false)
+}
+
+#[test]
+fn a_refusal_lasts_only_if_the_original_and_a_quorum_respond() {
+    for (responded, is_lasting) in [("abc", true), ("ac", true), ("ab", false), ("c", false)] {
+        let voters = responded.chars().map(String::from).collect();
+        let meeting = meeting_with_copy().with_running(voters);
+        assert_eq!(meeting.is_lasting_refusal(), is_lasting, "{responded}");
+    }
+}
+
+#[test]
+fn a_voter_without_its_raft_log_follows_its_own_recovery_unless_it_is_being_repaired() {
+    let follows = Verdict::Follow(Succession::Recovered);
+    let refuses = Verdict::Refuse(Refusal::OriginalRuns);
+    for (case, lacks_raft_log, running, peer, expected) in [
+        ("an older image", true, "c", "copy", follows),
+        ("an image with its log", false, "c", "copy", refuses),
+        ("a repair among a quorum", true, "abc", "copy", refuses),
+        ("a namesake", true, "c", "c", refuses),
+    ] {
+        let running = running.chars().map(String::from).collect();
+        let mut meeting = meeting_with_copy().with_running(running);
+        meeting.own.name = "c".into();
+        meeting.peer.name = peer.into();
+        meeting.lacks_raft_log = lacks_raft_log;
+        assert_eq!(meeting.verdict(), expected, "{case}");
+    }
+}
+
+#[test]
+fn an_adopted_recovery_does_not_win_by_losing_its_tie_break() {
+    let mut meeting = meeting_with_copy();
+    meeting.own.log.add_replaced(&[meeting.peer.log.id]);
+    meeting.peer.log = meeting.own.log.clone().recovered(String::new(), 1, 0);
+    meeting.are_rivals = false;
+    assert_eq!(meeting.verdict(), Verdict::Refuse(Refusal::AdoptedHere));
+
+    // Voters that have lost their disks and start over count as a real recovery.
+    meeting.peer.log.birth += 1;
+    assert_eq!(meeting.verdict(), Verdict::Follow(Succession::Recovered));
+}
+
+fn recovered_log(tie_break: u32) -> ClusterLog {
+    ClusterLog::default().recovered("a".into(), 1, tie_break)
+}
+
+#[test]
+fn a_full_history_drops_its_oldest_entries_on_every_member() {
+    let mut one = LogHistory::default();
+    one.add_refusal(&recovered_log(u32::MAX));
+    let mut other = one.clone();
+    for tie_break in 1..=REFUSED_MAX.max(RECOVERIES_MAX + 1) as u32 {
+        let log = recovered_log(tie_break);
+        one.add_refusal(&log);
+        one.add_recovery(log.id, "a".into(), Standing::Unknown);
+    }
+
+    let outdated = other.clone();
+    other.merge(&one);
+    one.merge(&outdated);
+    assert_eq!(one, other);
+    let refuses = |tie_break| one.refuses(&recovered_log(tie_break), &LogHistory::default());
+    assert!(refuses(1) && !refuses(u32::MAX));
+    assert_eq!(one.recovery_of(recovered_log(1).id), None);
+    assert_eq!(wire::decode(&wire::encode(&one).into()), Ok(other));
 }
 
 #[test]
@@ -219,4 +556,19 @@ fn the_first_row_opens() {
     assert_eq!("000000000007-1-2a".parse(), Ok(row.log.id));
     assert_eq!(row.log.replaces, [LogId::of_raft(5)]);
     assert!("7-1-2a".parse::<LogId>().is_err());
+}
+
+#[test]
+fn the_first_history_row_opens_only_for_its_own_log() {
+    const FIRST: &[u8] =
+        b"\x93\x00\x01\x2a\x92\x91\x93\x00\x00\x00\xa1a\x01\x03\x91\x01\x93\x00\x01\x09\x00";
+    let mut history = LogHistory::default();
+    history.add_recovery(LogId::default(), "a".into(), Standing::Listed(3));
+    history.add_refusal(&recovered_log(9));
+    let log = recovered_log(42).id;
+    assert_eq!(wire::encode(&HistoryRow::new(log, history.clone())), FIRST);
+
+    let row: HistoryRow = wire::decode(&Bytes::from_static(FIRST)).unwrap();
+    assert_eq!(row.clone().into_history_of(recovered_log(43).id), None);
+    assert_eq!(row.into_history_of(log), Some(history));
 }

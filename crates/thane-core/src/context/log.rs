@@ -11,7 +11,8 @@ use super::Context;
 use super::packets::Receiver;
 use super::tunnels::is_probe;
 use crate::api::output::StreamId;
-use crate::cluster_log::{ClusterLog, LogRefusal};
+use crate::cluster_log::meeting::Meeting;
+use crate::cluster_log::{ClusterLog, LogHistory, LogId, LogRefusal, VoterCheck};
 use crate::membership::capabilities::Capabilities;
 use crate::util::encoded;
 use crate::util::time::Time;
@@ -23,9 +24,11 @@ pub(crate) const STAMP_BYTES: usize = 16;
 pub(crate) struct LogState {
     /// `None` until a leader has confirmed a log, or this node has met a member of one.
     pub(crate) own: Option<ClusterLog>,
+    /// The history of `own`. The stamp does not cover it, because Thane 0.1.3 does not have it.
+    pub(crate) history: LogHistory,
     /// The framed [`LogMessage::Stamp`] of `own`.
     stamp: Vec<u8>,
-    /// Whether `own` has changed since the layers were last notified.
+    /// Whether `own`, `history` or `new_checks` has changed since the layers were last notified.
     pub(crate) has_changed: bool,
     /// Whether this node has just arrived in a cluster that lists its name at another address. It
     /// may be a copy of that member, so it exchanges no data until the name is its own.
@@ -33,11 +36,17 @@ pub(crate) struct LogState {
     /// The conversations that connect once the name is this node's.
     pub(super) deferred: Vec<StreamId>,
     pub(crate) expected_voters: Vec<String>,
+    /// Whether this member's voter has reported that it has no Raft log.
+    pub(crate) lacks_raft_log: bool,
     /// The addresses of the application's last join, or of the last join through the seeds.
     pub(crate) invited: BTreeSet<SocketAddr>,
     /// The peers with other logs, each with the time of the last attempt to resolve that.
     pub(crate) refusals: BTreeMap<SocketAddr, (Time, LogRefusal)>,
     pub(crate) next_meeting: Time,
+    /// The refusals that are stored if the voters respond, each with the peer's address.
+    pub(crate) unconfirmed: BTreeMap<LogId, (SocketAddr, Meeting)>,
+    /// The checks of these refusals that the driver has not received yet.
+    pub(crate) new_checks: Vec<VoterCheck>,
 }
 
 /// A member's name, address and log.
@@ -53,12 +62,12 @@ pub(crate) enum LogMessage {
     /// Hashes of the sender's log ID, and of everything that it knows about the log.
     Stamp { id: u32, details: u32 },
     /// Precedes the data on a stream, and announces changes.
-    Full(Introduction),
+    Full(Introduction, LogHistory),
 }
 
 wire! {
     struct Introduction { name, addr, log }
-    enum LogMessage { 0 Stamp { id, details }, 1 Full(introduction) }
+    enum LogMessage { 0 Stamp { id, details }, 1 Full(introduction, history: wire::Last) }
 }
 
 impl LogMessage {
@@ -83,6 +92,10 @@ impl LogMessage {
 
 impl LogState {
     pub(crate) fn set(&mut self, log: Option<ClusterLog>) {
+        if self.own.as_ref().map(|it| it.id) != log.as_ref().map(|it| it.id) {
+            self.history = LogHistory::default();
+            self.unconfirmed.clear();
+        }
         self.stamp = log
             .as_ref()
             .map(|log| LogMessage::stamp(log).framed())
@@ -115,6 +128,13 @@ impl Context {
             name: self.config.name.clone(),
             addr: self.own_addr().to_string(),
         })
+    }
+
+    pub(crate) fn full_log_message(&self) -> Option<LogMessage> {
+        Some(LogMessage::Full(
+            self.introduction()?,
+            self.log.history.clone(),
+        ))
     }
 
     pub(crate) fn checks_logs(&self, to: SocketAddr, receiver: Receiver<'_>) -> bool {

@@ -337,10 +337,10 @@ impl Context {
     /// Writes the first message of an outgoing stream.
     pub(crate) fn write_first(&mut self, id: StreamId, message: &[u8]) {
         let names_log = self.streams.get(&id).is_some_and(|stream| stream.names_log);
-        let Some(introduction) = self.introduction().filter(|_| names_log) else {
+        let Some(introduction) = names_log.then(|| self.full_log_message()).flatten() else {
             return self.write(id, Role::Dialer, message);
         };
-        let introduction = thane_wire::wire::encode(&super::log::LogMessage::Full(introduction));
+        let introduction = thane_wire::wire::encode(&introduction);
         let framed = encoded(|out| stream::encode_talk(stream::LOG_LAYER, &introduction, out));
         let mut bytes = self.seal_for(id, Role::Dialer, &framed);
         bytes.extend(self.seal_for(id, Role::Acceptor, message));

@@ -83,6 +83,8 @@ use self::log::Log;
 #[deprecated(note = "renamed to SequencedBy")]
 pub use self::log::SequencedBy as Placed;
 pub use self::log::{Delivery, GapReason, SequencedBy};
+#[doc(hidden)]
+pub use self::log_id::{stored_voter_list, voter_list_key};
 use self::messages::{Packet, Part, SyncMessage};
 use self::optimistic::EarlyBatches;
 use self::persistence::Persistence;
@@ -100,6 +102,7 @@ pub use self::version_vector::{PortableCursor, VersionVector};
 use crate::api::event::Event;
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
+use crate::cluster_log::{ClusterLog, VoterList};
 #[allow(deprecated, reason = "applications may still use it")]
 pub use crate::compat::v0_1_2::TRACK_FRESHNESS;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
@@ -403,6 +406,11 @@ impl Layer for Topics {
 
     fn log_changed(&mut self, cx: &mut LayerContext<'_>) {
         self.store_log(cx);
+        log_id::request_voter_checks(cx);
+    }
+
+    fn voter_list(&self, log: &ClusterLog) -> Option<VoterList> {
+        log_id::voter_list(self.registry.find(authority::NAME)?, log)
     }
 
     fn latest_restore(&self) -> Option<u32> {

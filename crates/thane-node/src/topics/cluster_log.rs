@@ -4,8 +4,8 @@ use thane_core::ExtendedInput;
 pub use thane_core::cluster_log::{ClusterLog, LogId, LogRefusal};
 #[doc(hidden)]
 pub use thane_core::{
-    cluster_log::{LogCommand, LogRow},
-    topics::NUMBER as ROW_LAYER,
+    cluster_log::{HistoryRow, LogCommand, LogHistory, LogRow, Standing},
+    topics::{NUMBER as ROW_LAYER, stored_voter_list, voter_list_key},
 };
 
 use crate::Error;

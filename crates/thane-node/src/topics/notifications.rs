@@ -1,13 +1,15 @@
-//! The topics layer's notifications: new messages for subscribers, and free capacity and completed
-//! disk writes for publishers.
+//! The topics layer's notifications: new messages for subscribers, free capacity and completed disk
+//! writes for publishers, and requests to check the voters.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
+use thane_core::cluster_log::VoterCheck;
 use thane_core::topics::command::{HAS_ROOM, OnDisk, REDEFINED, on_disk};
 use tokio::sync::watch;
 
+use super::voter_check;
 use crate::driver::LayerHandle;
 use crate::node::Inner;
 use crate::sync::lock;
@@ -64,7 +66,7 @@ impl Notifier {
 }
 
 impl LayerHandle for Notifier {
-    fn notify(&self, notification: &Bytes, _node: &Weak<Inner>) {
+    fn notify(&self, notification: &Bytes, node: &Weak<Inner>) {
         match on_disk(notification) {
             Some(progress) => _ = self.persisted.send_replace(progress),
             None if notification == REDEFINED => {
@@ -75,6 +77,9 @@ impl LayerHandle for Notifier {
                 }
             }
             None if notification == HAS_ROOM => self.room.send_replace(()),
+            None if notification.starts_with(VoterCheck::PREFIX) => {
+                voter_check::start(&notification.slice(VoterCheck::PREFIX.len()..), node);
+            }
             None => {
                 if let Some(sender) = lock(&self.news).get(&notification[..]) {
                     sender.send_replace(());

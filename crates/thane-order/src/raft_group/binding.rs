@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::sync::lock;
-use thane::topics::cluster_log::{ClusterLog, LogId};
+use thane::topics::cluster_log::{ClusterLog, LogCommand, LogId};
 use thane_wire::wire;
 
-use super::RaftGroup;
+use super::{Metrics, RaftGroup};
 use crate::disk::Write;
 use crate::member::Member;
 use crate::replaced::{BINDING, RECOVERED_TERM_MIN, REPLACED};
@@ -26,7 +26,9 @@ fn has_left(raft: LogId, bound: Option<LogId>, member: &ClusterLog) -> bool {
             bound.recoveries == id.recoveries && ![0, id.tie_break].contains(&bound.tie_break);
         let has_returned =
             bound.recoveries > id.recoveries && bound.tie_break != 0 && id.tie_break != 0;
-        bound.origin != id.origin || is_rival || has_returned
+        // An adopted recovery has more recoveries than the log that has adopted it.
+        let is_adopted = member.replaces.contains(&bound);
+        bound.origin != id.origin || is_rival || has_returned || is_adopted
     });
     // With more recoveries, the voter is ahead, and tells its member once it leads.
     is_other
@@ -50,6 +52,15 @@ impl<M: Member> RaftGroup<M> {
         self.logs()
             .await
             .is_some_and(|(raft, member)| has_left(raft, *lock(&self.bound), &member))
+    }
+
+    /// Tells the member once this voter has a log. From then on, a recovery under this voter's name
+    /// comes from a copy.
+    pub(crate) async fn report_log(self: Arc<Self>) {
+        let has_log = |metrics: &Metrics| metrics.membership_config.log_id().is_some();
+        if self.raft.wait(None).metrics(has_log, "a log").await.is_ok() {
+            self.member.command_log(LogCommand::VoterHasLog(true)).await;
+        }
     }
 
     /// Returns once the member has moved to another log.

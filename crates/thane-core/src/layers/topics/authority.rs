@@ -21,6 +21,7 @@ use super::execute::unknown_topic;
 use super::feeds::FlowId;
 use super::keys::{KeySeed, OwnKey, Signed};
 use super::limits::BATCH_MESSAGES_MAX;
+use super::log_id;
 use super::messages::DO_NOT_FORWARD;
 use super::registry::Definition;
 use super::settings::{Authority, Order, Settings, Shard, Start, Token, Words};
@@ -482,7 +483,7 @@ impl Topics {
         let by = cx.own_name().to_string();
         let mut settings = card.to_words();
         settings.extend(log_id.map(|id| (LOG_ID.to_owned(), format!("{id:x}"))));
-        let definition = Definition {
+        let mut definition = Definition {
             name: NAME.to_owned(),
             version,
             by,
@@ -497,6 +498,9 @@ impl Topics {
                     "the voters' names are too long to be gossiped to all members",
                 )),
             };
+        }
+        if let Some(previous) = self.registry.find(NAME) {
+            log_id::note_removals(&mut definition, &card.voters, previous);
         }
         self.announce(cx, &definition);
         Ok(Reply::Done)

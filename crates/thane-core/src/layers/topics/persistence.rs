@@ -197,6 +197,12 @@ impl Topics {
                         Some(row) => changes.put_with(cluster_log::LogRow::KEY, |w| row.write(w)),
                         None => changes.remove_one(cluster_log::LogRow::KEY),
                     }
+                    match log_guard.history_row() {
+                        Some(row) => {
+                            changes.put_with(cluster_log::HistoryRow::KEY, |w| row.write(w));
+                        }
+                        None => changes.remove_one(cluster_log::HistoryRow::KEY),
+                    }
                     if let Some(places) = generations.first_format_number() {
                         changes.put_with(&[row::CURSOR_NUMBER], |w| _ = w.uint(places));
                     }
@@ -351,6 +357,9 @@ impl Topics {
                 .map(|places| self.generations.restore_first_format(places)),
             _ if key == cluster_log::LogRow::KEY => {
                 cluster_log::LogRow::read(r, "log").map(|row| self.restore_log(cx, row))
+            }
+            _ if key == cluster_log::HistoryRow::KEY => {
+                cluster_log::HistoryRow::read(r, "history").map(|row| self.restore_history(cx, row))
             }
             row::GENERATIONS => self.generations.restore(r),
             row::CLOCK => r.u64("clock").map(|clock| self.generations.runs_at(clock)),

@@ -42,6 +42,7 @@ pub(crate) fn persisted_members(rows: &[(Bytes, Bytes)]) -> BTreeSet<&str> {
 pub(crate) fn remove_authority(rows: &[(Bytes, Bytes)]) -> Changes {
     let mut changes = Changes::default();
     changes.remove_one(crate::cluster_log::LogRow::KEY);
+    changes.remove_one(crate::cluster_log::HistoryRow::KEY);
     for kind in [row::DEFINITION, row::DRAFT] {
         changes.remove_one(&key(kind, authority::NAME));
     }

@@ -4,6 +4,10 @@
 //! to a *meeting*: a full state exchange, in which each side decides whether it moves to the other's
 //! log. If neither does, both list the other as failed and ignore its gossip. They keep meeting, so
 //! the refusal ends by itself once an operator has resolved it.
+//!
+//! A working cluster's refusal of a recovery must outlast its evidence. The node has the driver query
+//! the voters, applies the rules again to those that have responded, and then stores the refusal in
+//! the log's history, which spreads to all members.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,7 +25,7 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::cluster_log::meeting::{Meeting, Side};
 use crate::cluster_log::rules::{Refusal, Succession, Verdict};
-use crate::cluster_log::{ClusterLog, LogCommand, LogId, LogRefusal};
+use crate::cluster_log::{ClusterLog, LogCommand, LogHistory, LogId, LogRefusal, VoterCheck};
 use crate::context::Context;
 use crate::context::log::{Introduction, LogMessage};
 use crate::context::packets::Receiver;
@@ -37,6 +41,9 @@ use crate::trust::grant::Role;
 
 /// Maximum number of refused peers that a node remembers.
 const REFUSALS_MAX: usize = 1024;
+/// Maximum number of logs whose refusal awaits the voters' responses. Any other log is checked at its
+/// next meeting.
+const UNCONFIRMED_MAX: usize = 8;
 /// How long a refusal is reported after the last meeting.
 const REPORTED_FOR: Duration = Duration::from_secs(300);
 
@@ -66,6 +73,16 @@ impl Node {
         let own = self.cx.log.own.clone();
         match (command, own) {
             (LogCommand::ExpectVoters(names), _) => self.cx.log.expected_voters = names,
+            (LogCommand::VoterHasLog(has_log), _) => {
+                if !has_log && !self.cx.log.lacks_raft_log {
+                    // The node starts before its voter, and may have refused a peer on its behalf.
+                    self.cx.log.refusals.clear();
+                }
+                self.cx.log.lacks_raft_log = !has_log;
+            }
+            (LogCommand::VotersResponded { refused, voters }, _) => {
+                self.voters_responded(refused, voters);
+            }
             (LogCommand::Adopt(_) | LogCommand::MarkUsed, None) => {}
             (LogCommand::MarkUsed, Some(log)) => self.update_log(ClusterLog {
                 is_used: true,
@@ -92,15 +109,32 @@ impl Node {
         }
     }
 
-    /// Stores a change, and passes it on.
     fn update_log(&mut self, log: ClusterLog) {
-        if self.cluster_log() == Some(&log)
-            || !self.cx.config.abilities.has(Capabilities::CHECKS_LOGS)
-        {
+        self.update_log_and_history(log, &LogHistory::default());
+    }
+
+    /// Merges what another member of this node's log knows.
+    fn merge_log(&mut self, mut own: ClusterLog, theirs: &ClusterLog, history: &LogHistory) {
+        own.merge(theirs);
+        self.update_log_and_history(own, history);
+    }
+
+    /// Stores a change, and passes it on. `learned` adds to the history that the node has of this log.
+    fn update_log_and_history(&mut self, log: ClusterLog, learned: &LogHistory) {
+        let has_moved = self.cluster_log().is_some_and(|own| own.id != log.id);
+        let mut history = if has_moved {
+            LogHistory::default()
+        } else {
+            self.cx.log.history.clone()
+        };
+        history.merge(learned);
+        let is_unchanged = self.cluster_log() == Some(&log) && self.cx.log.history == history;
+        if is_unchanged || !self.cx.config.abilities.has(Capabilities::CHECKS_LOGS) {
             return;
         }
-        let has_moved = self.cluster_log().is_some_and(|own| own.id != log.id);
+
         self.cx.log.set(Some(log));
+        self.cx.log.history = history;
         if has_moved {
             self.cx.log.refusals.clear();
             let conversations = self
@@ -195,16 +229,16 @@ impl Node {
                 return true;
             }
             (Ok(LogMessage::Stamp { .. }), _) => (from, None),
-            (Ok(LogMessage::Full(peer)), _) => {
-                (address_of(&self.cx, &peer).unwrap_or(from), Some(peer.log))
-            }
+            (Ok(LogMessage::Full(peer, history)), _) => (
+                address_of(&self.cx, &peer).unwrap_or(from),
+                Some((peer.log, history)),
+            ),
             (Err(_), _) => return false,
         };
 
         match (own, theirs) {
-            (Some(mut own), Some(theirs)) if own.id == theirs.id => {
-                own.merge(&theirs);
-                self.update_log(own);
+            (Some(own), Some((theirs, history))) if own.id == theirs.id => {
+                self.merge_log(own, &theirs, &history);
                 self.cx.log.refusals.remove(&addr);
             }
             (Some(_), _) => {
@@ -215,7 +249,9 @@ impl Node {
             (None, _) if !seeds::is_member_at(&self.cx, addr) => {
                 return !self.cx.detector_has_peers() && !self.arrival.avoids_strangers(&self.cx);
             }
-            (None, Some(theirs)) if fits_voters(&self.layers, &theirs) => self.update_log(theirs),
+            (None, Some((theirs, history))) if fits_voters(&self.layers, &theirs) => {
+                self.update_log_and_history(theirs, &history);
+            }
             (None, _) => meet(&mut self.cx, addr),
         }
         true
@@ -226,7 +262,13 @@ impl Node {
             LogTrailer::of(remote).sender.zip(self.cx.log.own.clone())
             && peer.log.id != own.id
         {
-            self.refuse(&own, (&peer, &voters), addr);
+            let meeting = self.meeting(&own, (&peer, &voters), remote, None);
+            let refusal = match meeting.verdict() {
+                Verdict::Refuse(refusal) => refusal,
+                // An inspection merges nothing, so it never makes this node move.
+                Verdict::Same | Verdict::Follow(_) => Refusal::Separate,
+            };
+            self.refuse(meeting, refusal, addr);
         }
     }
 
@@ -243,28 +285,27 @@ impl Node {
                 .cx
                 .sender()
                 .is_some_and(|peer| peer.role == Role::Voter);
-        let (Some(mut own), Some((peer, voters))) = (self.cx.log.own.clone(), &trailer.sender)
-        else {
+        let (Some(own), Some((peer, voters))) = (self.cx.log.own.clone(), &trailer.sender) else {
             return self.admit_without_id(remote, trailer, dialed, is_trusted);
         };
         let addr = address_of(&self.cx, peer).filter(|_| !self.cx.is_from_another(&peer.name));
         let addr = addr.ok_or_else(|| Veto::new("the peer's name or address is invalid"))?;
 
-        match self.meeting(&own, (peer, voters), remote, dialed).verdict() {
+        let meeting = self.meeting(&own, (peer, voters), remote, dialed);
+        match meeting.verdict() {
             Verdict::Same => {
-                own.merge(&peer.log);
-                self.update_log(own);
+                self.merge_log(own, &peer.log, &meeting.peer.history);
                 self.cx.log.refusals.remove(&addr);
-                return Ok(());
+                Ok(())
             }
             Verdict::Follow(why) if is_trusted || why == Succession::Unused => {
-                self.move_to(&own, peer, why);
+                self.move_to(&own, &meeting.peer, why);
                 if let Some(addr) = dialed {
                     // The peer has not merged this node's state.
                     self.cx
                         .dial(addr, Receiver::Sender, self.cx.join_purpose(None));
                 }
-                return Ok(());
+                Ok(())
             }
             Verdict::Follow(_) => {
                 let voter =
@@ -274,23 +315,29 @@ impl Node {
                     self.cx
                         .dial(addr, Receiver::Anyone, self.cx.join_purpose(None));
                 }
-                return Err(Veto::new(
+                Err(Veto::new(
                     "only a voter can confirm that the Raft log was replaced; join a voter instead",
-                ));
+                ))
             }
             Verdict::Refuse(Refusal::PeerIsBehind) => {
-                if peer.name != own.recovered_voter || !trailer.data_origin.has_quorum {
+                // A peer without a history stores no refusal, so its member list has to do.
+                let is_older_original = trailer.history.is_none()
+                    && peer.name == own.recovered_voter
+                    && meeting.peer.lists_quorum;
+                if !meeting.is_refused_by_source() && !is_older_original {
                     return Err(Veto::new(format!(
                         "{} has not followed the recovery of the voters yet; if that lasts, run 'thane doctor' there",
                         peer.name
                     )));
                 }
-                own.is_copy = true;
-                self.update_log(own.clone());
+                self.update_log(ClusterLog {
+                    is_copy: true,
+                    ..own
+                });
+                Err(self.refuse(meeting, Refusal::Separate, addr))
             }
-            Verdict::Refuse(_) => {}
+            Verdict::Refuse(refusal) => Err(self.refuse(meeting, refusal, addr)),
         }
-        Err(self.refuse(&own, (peer, voters), addr))
     }
 
     fn admit_without_id(
@@ -306,7 +353,7 @@ impl Node {
         dialed.map(|addr| self.cx.log.refusals.remove(&addr));
         match (trailer.sender, trailer.log.zip(self.cluster_log())) {
             (Some((peer, _)), _) if is_trusted || fits_voters(&self.layers, &peer.log) => {
-                self.update_log(peer.log);
+                self.update_log_and_history(peer.log, &trailer.history.unwrap_or_default());
             }
             // An earlier release has rebuilt the cluster.
             (None, Some((theirs, own)))
@@ -337,9 +384,11 @@ impl Node {
         let candidates = our_voters.iter().chain([&peer.log.recovered_voter]);
         let running_here = candidates.filter(|name| runs_only_here(cx, name, &listed));
         let data_origin = self.anti_entropy.data_origin(cx, &self.layers);
+        let voter_list = self.layers.iter().find_map(|layer| layer.voter_list(own));
         let own = Side {
             name: cx.config.name.clone(),
             log: own.clone(),
+            history: cx.log.history.clone(),
             running: running_here.cloned().collect(),
             voters: our_voters,
             lists_quorum: data_origin.has_quorum,
@@ -353,6 +402,7 @@ impl Node {
         let their_side = Side {
             name: peer.name.clone(),
             log: peer.log.clone(),
+            history: trailer.history.unwrap_or_default(),
             running: running_there.cloned().collect(),
             voters: their_voters.to_vec(),
             lists_quorum: trailer.data_origin.has_quorum,
@@ -366,6 +416,8 @@ impl Node {
         Meeting {
             own,
             peer: their_side,
+            voter_list,
+            lacks_raft_log: cx.log.lacks_raft_log,
             configured_voters: cx.log.expected_voters.clone(),
             is_fellow_member: raft_log::live_entry(cx, &peer.name)
                 .is_some_and(|entry| Some(entry.reached_at()) == address_of(cx, peer)),
@@ -384,7 +436,7 @@ impl Node {
             || self.seeds.resolved().any(|seed| seed == addr)
     }
 
-    fn move_to(&mut self, own: &ClusterLog, peer: &Introduction, why: Succession) {
+    fn move_to(&mut self, own: &ClusterLog, peer: &Side, why: Succession) {
         let mut log = peer.log.clone();
         let reason = match why {
             Succession::Recovered => "the voters were recovered",
@@ -401,61 +453,22 @@ impl Node {
                     own.id, peer.name, log.id
                 )
             });
-        self.update_log(log);
+        self.update_log_and_history(log, &peer.history);
     }
 
-    fn refuse(
-        &mut self,
-        own: &ClusterLog,
-        (peer, voters): (&Introduction, &[String]),
-        addr: SocketAddr,
-    ) -> Veto {
+    fn refuse(&mut self, meeting: Meeting, refusal: Refusal, addr: SocketAddr) -> Veto {
+        let Meeting { own, peer, .. } = &meeting;
         let name = &peer.name;
-        let is_awaited = own.lists(peer.log.id)
-            && self
-                .anti_entropy
-                .data_origin(&self.cx, &self.layers)
-                .has_quorum;
-        let remedy = if is_awaited {
-            format!(
-                "If this cluster is that log's successor and not a drill, stop the old voters \
-                 (or give a sole voter this cluster's -voters), and run 'thane join {}' on {name}",
-                self.cx.own_addr()
-            )
-        } else if !self
-            .anti_entropy
-            .data_origin(&self.cx, &self.layers)
-            .has_quorum
-        {
-            format!(
-                "This side has no quorum. If it is left over from a drill or a copy, move its data \
-                 directory aside. If its voters are gone permanently, run 'thane voters adopt {}' on {name}",
-                own.id
-            )
-        } else if own.precedes(&peer.log) && peer.log.recovered_voter.is_empty() {
-            format!(
-                "An earlier release recovered that log from this one. If that was a drill, move \
-                 {name}'s data directory aside. Otherwise, stop all voters here, and start them one \
-                 at a time, each with -retry-join={addr}"
-            )
-        } else {
-            format!(
-                "If one side is left over from a drill or a copy, move its data directory aside. Otherwise, to bring {name} and \
-                 its store here, stop its voters and run 'thane voters adopt {}' here. For the reverse, adopt {} there",
-                peer.log.id, own.id
-            )
-        };
         let reason = format!(
-            "{TWO_CLUSTERS}, each with its own voters ({}; {}): {name} has Raft log {}, and {} has {}. {remedy}",
-            voters.join(", "),
-            self.anti_entropy
-                .known_voters(&self.cx, &self.layers,)
-                .join(", "),
+            "{TWO_CLUSTERS}, each with its own voters ({}; {}): {name} has Raft log {}, and {} has {}. {}",
+            peer.voters.join(", "),
+            own.voters.join(", "),
             peer.log.id,
-            self.cx.config.name,
-            own.id,
+            own.name,
+            own.log.id,
+            refusal.remedy(&meeting, self.cx.own_addr(), addr),
         );
-        self.cx.counters.merges_refused += u64::from(!is_awaited);
+        self.cx.counters.merges_refused += u64::from(!meeting.awaits_peer());
         if self.cx.log.refusals.len() >= REFUSALS_MAX {
             self.cx.log.refusals.pop_first();
         }
@@ -473,7 +486,55 @@ impl Node {
                 self.detector.disown(&mut self.cx, id);
             }
         }
+        if meeting.is_lasting_refusal() {
+            self.check_voters(meeting, addr);
+        }
         Veto::new(reason)
+    }
+
+    /// Has the driver query the voters on which a refusal rests, unless it is doing that already.
+    fn check_voters(&mut self, meeting: Meeting, addr: SocketAddr) {
+        let log = &mut self.cx.log;
+        let refused = meeting.peer.log.id;
+        if log.unconfirmed.contains_key(&refused) || log.unconfirmed.len() >= UNCONFIRMED_MAX {
+            return;
+        }
+        let voters = meeting.own.voters.clone();
+        log.new_checks.push(VoterCheck { refused, voters });
+        log.unconfirmed.insert(refused, (addr, meeting));
+        log.has_changed = true;
+    }
+
+    /// Stores a refusal if the voters that have responded are enough to justify it.
+    fn voters_responded(&mut self, refused: LogId, voters: Vec<String>) {
+        let Some((addr, meeting)) = self.cx.log.unconfirmed.remove(&refused) else {
+            return;
+        };
+        let meeting = meeting.with_running(voters);
+        let Some(own) = self
+            .cx
+            .log
+            .own
+            .clone()
+            .filter(|_| meeting.is_lasting_refusal())
+        else {
+            return;
+        };
+
+        self.cx.notice(Level::Warn, Subsystem::Serf, "recovery_refused", None, || {
+            format!(
+                "this cluster's voters work, so it will never follow {}'s recovered Raft log {refused}, \
+                 unless an operator adopts log {} there; see 'thane doctor'",
+                meeting.peer.name, own.id
+            )
+        });
+        let mut history = self.cx.log.history.clone();
+        history.add_refusal(&meeting.peer.log);
+        self.update_log_and_history(own, &history);
+
+        // The refused side marks itself, which it should do before it meets a member that is away.
+        self.cx
+            .dial(addr, Receiver::Anyone, self.cx.join_purpose(None));
     }
 }
 
@@ -488,13 +549,8 @@ impl AntiEntropy {
 }
 
 fn introduce(cx: &mut Context, to: SocketAddr, receiver: Receiver<'_>) {
-    if let Some(own) = cx.introduction() {
-        cx.send(
-            to,
-            receiver,
-            Checksum::Omit,
-            &[LogMessage::Full(own).framed()],
-        );
+    if let Some(message) = cx.full_log_message() {
+        cx.send(to, receiver, Checksum::Omit, &[message.framed()]);
     }
 }
 

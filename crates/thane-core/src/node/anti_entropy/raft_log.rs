@@ -11,6 +11,7 @@ use thane_wire::stream::PushPull;
 use super::leftovers::DataOrigin;
 use super::trailer::{self, Trailer};
 use crate::api::delegate::Veto;
+use crate::cluster_log::LogHistory;
 use crate::context::Context;
 use crate::context::log::Introduction;
 use crate::layer::RaftLog;
@@ -26,10 +27,12 @@ pub(super) struct LogTrailer {
     pub(super) log: Option<RaftLog>,
     /// The sender and its voters, if it has a log ID.
     pub(super) sender: Option<(Introduction, Vec<String>)>,
+    /// The history of the sender's log. Thane 0.1.3 sends none, and stores no refusals.
+    pub(super) history: Option<LogHistory>,
 }
 
 thane_wire::wire::wire! {
-    struct LogTrailer { data_origin, log, sender: thane_wire::wire::Last }
+    struct LogTrailer { data_origin, log, sender: thane_wire::wire::Last, history: thane_wire::wire::Last }
 }
 
 impl LogTrailer {
@@ -57,6 +60,7 @@ impl AntiEntropy {
             &LogTrailer {
                 data_origin,
                 log,
+                history: sender.is_some().then(|| cx.log.history.clone()),
                 sender,
             },
         )

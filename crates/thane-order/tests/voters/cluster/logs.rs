@@ -1,6 +1,7 @@
 //! Members of different Raft logs: recoveries, rebuilds, copies and bridges.
 
 mod histories;
+mod refusals;
 
 use std::fs;
 
@@ -66,6 +67,14 @@ impl Host {
                     && keys.is_ok_and(|keys| keys.get("owner").is_some_and(|it| it.value == owner))
             },
         )
+        .await;
+    }
+
+    async fn change(&self, change: Change) {
+        let question = Question::Change(change);
+        until("a change of the voters", async || {
+            self.node.ask_authority(0, &question).await == Ok(Answer::Done)
+        })
         .await;
     }
 

@@ -1,0 +1,90 @@
+//! The advice that a member gives the operator when it refuses a peer's log.
+
+use std::net::SocketAddr;
+
+use super::meeting::Meeting;
+use super::rules::Refusal;
+
+impl Refusal {
+    /// Returns what an operator can do about this refusal.
+    pub(crate) fn remedy(
+        self,
+        meeting: &Meeting,
+        own_addr: SocketAddr,
+        peer_addr: SocketAddr,
+    ) -> String {
+        let name = &meeting.peer.name;
+        let ours = meeting.own.log.id;
+        let theirs = meeting.peer.log.id;
+
+        if meeting.is_adopted_recovery_again() {
+            format!(
+                "The voter there runs an earlier release, which keeps its log after an adoption. \
+                 Stop it, delete order.redb from its data directory, run \
+                 'thane voters adopt {theirs}' here, and start it with this cluster's -voters"
+            )
+        } else if meeting.awaits_peer() {
+            format!(
+                "If this cluster is that log's successor and not a drill, stop the old voters \
+                 (or give a sole voter this cluster's -voters), and run 'thane join {own_addr}' on {name}"
+            )
+        } else if let Some(cause) = self.objection(meeting) {
+            format!(
+                "This cluster does not follow that recovery, because {cause}. If it was a mistake \
+                 or a drill, stop the agents of that log, and move their data directories aside. \
+                 To give up this cluster's consistent keys for that log's instead, run \
+                 'thane voters adopt {ours}' on {name}. If the voters here do not follow then, stop \
+                 them all, and start them one at a time, each with -retry-join={peer_addr}"
+            )
+        } else if meeting.is_refused_by_source() && meeting.is_adopted() {
+            format!(
+                "That cluster has adopted this log. Stop the voters here (or give a sole voter \
+                 that cluster's -voters), and run 'thane join {peer_addr}' here"
+            )
+        } else if meeting.is_refused_by_source() {
+            format!(
+                "That cluster was working when it met this recovery, and has refused it. If the \
+                 recovery was a mistake or a drill, stop this agent, and move its data directory \
+                 aside. Only if that cluster should give up its consistent keys for the ones \
+                 here, run 'thane voters adopt {theirs}' here"
+            )
+        } else if self == Self::OriginalRuns && meeting.is_recovered_voter() {
+            format!(
+                "That log was recovered from this voter. If this agent was started from an older \
+                 copy of its disk, stop it, delete order.redb from its data directory, and start \
+                 it again. If the other side is a drill, move {name}'s data directory aside"
+            )
+        } else if !meeting.own.lists_quorum {
+            format!(
+                "This side has no quorum. If it is left over from a drill or a copy, move its data \
+                 directory aside. If its voters are gone permanently, run 'thane voters adopt {ours}' on {name}"
+            )
+        } else {
+            format!(
+                "If one side is left over from a drill or a copy, move its data directory aside. Otherwise, to bring {name} and \
+                 its store here, stop its voters and run 'thane voters adopt {theirs}' here. For the reverse, adopt {ours} there"
+            )
+        }
+    }
+
+    /// Explains why the peer's recovery is at fault. Returns `None` if this side may be the stale one.
+    fn objection(self, meeting: &Meeting) -> Option<String> {
+        let voter = meeting
+            .first_recovered_voter()
+            .unwrap_or(&meeting.peer.log.recovered_voter);
+        let cause = match self {
+            Self::Stored => "it has refused it before, while its own voters were working".into(),
+            Self::RemovedVoter => format!("{voter} was no longer one of its voters"),
+            Self::Copy => "it comes from a copy or from a removed voter".into(),
+            Self::OriginalRuns if meeting.has_quorum() => {
+                format!("{} still runs here", meeting.peer.log.recovered_voter)
+            }
+            Self::AllVotersRun => "none of its voters is missing".into(),
+            Self::Rival | Self::Fork => "its own voters have a quorum".into(),
+            Self::OriginalRuns | Self::PeerIsBehind | Self::Separate | Self::AdoptedHere => {
+                return None;
+            }
+        };
+        Some(cause)
+    }
+}
