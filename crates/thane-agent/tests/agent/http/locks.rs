@@ -385,7 +385,7 @@ fn requests_that_wait_for_something_else_hold_up_no_write() {
         send(&address, &lock("wait=1m"), stream, b""),
     ];
     wait_until("two waiters", || {
-        a.get("locks/job")["waiters"].as_array().unwrap().len() == 2
+        a.get("locks/job")["waiters"].as_array().map(Vec::len) == Some(2)
     });
     assert_eq!(a.ask("PUT", "consistent/key", "fast").status, 200);
 
