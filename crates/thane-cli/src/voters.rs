@@ -226,7 +226,8 @@ fn adopt_flags() -> FlagSet {
          'thane doctor' shows the ID of a refused member's log. They bring their store and topics \
          along, including deletions, and set their consistent keys aside.\n\
          \n\
-         This cannot be undone. Never adopt the log of a drill or of a copy.",
+         This cannot be undone. Never adopt the log of a drill or of a copy. On a removed voter \
+         that was recovered, this replaces its former cluster's log even if that has a quorum.",
     ))
     .mixed()
 }
@@ -379,8 +380,8 @@ pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
                  holders."
             ),
             "If this voter is left over from a rebuild or a drill, move its data directory and \
-             configuration aside. If the other side is unrelated or permanently stopped, add \
-             -force.",
+             configuration aside. If the other side is unrelated, permanently stopped, or a \
+             recovery that this cluster has refused, add -force.",
         ));
     }
     let thane_order::Recovered { last, .. } =

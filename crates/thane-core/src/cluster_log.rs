@@ -134,6 +134,12 @@ impl ClusterLog {
         recoveries > self.id.recoveries && self.replaces.iter().any(is_it)
     }
 
+    /// Whether this log was recovered by mistake, and no operator has chosen it since.
+    pub(crate) fn is_mistaken(&self) -> bool {
+        let has_adopted_source = self.replaces.iter().any(|id| id.origin == self.id.origin);
+        self.is_copy && !has_adopted_source
+    }
+
     /// Lets the members of these logs move to this one.
     pub fn add_replaced(&mut self, ids: &[LogId]) {
         self.replaces

@@ -32,6 +32,8 @@ impl Refusal {
             format!(
                 "This cluster does not follow that recovery, because {cause}. If it was a mistake \
                  or a drill, stop the agents of that log, and move their data directories aside. \
+                 To keep their store and topics instead, run 'thane voters adopt {theirs}' here, \
+                 as the manual's \"A refused recovery\" describes. \
                  To give up this cluster's consistent keys for that log's instead, run \
                  'thane voters adopt {ours}' on {name}. If the voters here do not follow then, stop \
                  them all, and start them one at a time, each with -retry-join={peer_addr}"

@@ -245,6 +245,9 @@ impl Node {
                 meet(&mut self.cx, addr);
                 return false;
             }
+            // Only a full state exchange shows whether an operator means this log.
+            (None, Some((theirs, _))) if self.doubts(&theirs) => return false,
+            (None, _) if self.cx.log.refusals.contains_key(&addr) => return false,
             // This node may have taken over the address of one of the sender's members.
             (None, _) if !seeds::is_member_at(&self.cx, addr) => {
                 return !self.cx.detector_has_peers() && !self.arrival.avoids_strangers(&self.cx);
@@ -347,6 +350,9 @@ impl Node {
         dialed: Option<SocketAddr>,
         is_trusted: bool,
     ) -> Result<(), Veto> {
+        if let Some((peer, voters)) = &trailer.sender {
+            self.admit_first_log(peer, voters)?;
+        }
         let has_voter = self.anti_entropy.raft_log(&self.cx, &self.layers).is_some();
         self.anti_entropy
             .admit_raft_log(&mut self.cx, &self.layers, remote)?;
@@ -367,6 +373,34 @@ impl Node {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Keeps a node without a log out of one that was recovered by mistake. Such a voter is often
+    /// still among the seeds, and the first log that a node meets becomes its own.
+    fn admit_first_log(&mut self, peer: &Introduction, voters: &[String]) -> Result<(), Veto> {
+        if !self.doubts(&peer.log) || self.cx.log.expected_voters == voters {
+            return Ok(());
+        }
+        let name = &peer.name;
+        let reason = format!(
+            "{TWO_CLUSTERS}, each with its own voters ({}; {}): {name} has Raft log {}, which was \
+             recovered from a removed voter or from a copy. If that was a mistake or a drill, stop \
+             {name}, and move its data directory aside. To join that log anyway, give this agent \
+             its -voters",
+            voters.join(", "),
+            self.cx.log.expected_voters.join(", "),
+            peer.log.id,
+        );
+        self.cx.counters.merges_refused += 1;
+        if let Some(addr) = address_of(&self.cx, peer) {
+            self.keep_out(name, addr, &reason);
+        }
+        Err(Veto::new(reason))
+    }
+
+    /// Whether this node, which has no log, must compare its settings with a log before it joins.
+    fn doubts(&self, log: &ClusterLog) -> bool {
+        log.is_mistaken() && !self.cx.log.expected_voters.is_empty()
     }
 
     fn meeting(
@@ -469,27 +503,33 @@ impl Node {
             refusal.remedy(&meeting, self.cx.own_addr(), addr),
         );
         self.cx.counters.merges_refused += u64::from(!meeting.awaits_peer());
-        if self.cx.log.refusals.len() >= REFUSALS_MAX {
-            self.cx.log.refusals.pop_first();
-        }
-        if !self.cx.is_own_address(addr) {
-            let refusal = LogRefusal {
-                name: name.clone(),
-                addr,
-                reason: reason.clone(),
-            };
-            self.cx.log.refusals.insert(addr, (self.cx.now, refusal));
-            if let Some(id) = self.cx.table.find(name)
-                && self.cx.table[id].is_live()
-                && self.cx.table[id].reached_at() == addr
-            {
-                self.detector.disown(&mut self.cx, id);
-            }
-        }
+        self.keep_out(name, addr, &reason);
         if meeting.is_lasting_refusal() {
             self.check_voters(meeting, addr);
         }
         Veto::new(reason)
+    }
+
+    /// Remembers a refused peer, and stops listing it as a member.
+    fn keep_out(&mut self, name: &str, addr: SocketAddr, reason: &str) {
+        if self.cx.log.refusals.len() >= REFUSALS_MAX {
+            self.cx.log.refusals.pop_first();
+        }
+        if self.cx.is_own_address(addr) {
+            return;
+        }
+        let refusal = LogRefusal {
+            name: name.to_owned(),
+            addr,
+            reason: reason.to_owned(),
+        };
+        self.cx.log.refusals.insert(addr, (self.cx.now, refusal));
+        if let Some(id) = self.cx.table.find(name)
+            && self.cx.table[id].is_live()
+            && self.cx.table[id].reached_at() == addr
+        {
+            self.detector.disown(&mut self.cx, id);
+        }
     }
 
     /// Has the driver query the voters on which a refusal rests, unless it is doing that already.

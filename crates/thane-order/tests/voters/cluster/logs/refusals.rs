@@ -78,6 +78,29 @@ async fn a_refused_recovery_stays_refused_while_the_voters_reboot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_member_without_a_log_joins_a_refused_one_only_if_it_is_configured_with_its_voters() {
+    let net = Network::new(1);
+    let (voters, c) = recover_replaced_voter(&net).await;
+    net.heal();
+    meet(&voters[0], &c).await;
+    is_marked(&c).await;
+
+    // The refused voter is its only seed, and also calls it.
+    let new = Host::start(&net, "new", &VOTERS, &["c"]).await;
+    let error = new.node.join(["c"]).await.unwrap_err().to_string();
+    assert!(error.contains("recovered from a removed voter"), "{error}");
+    _ = c.node.join(["new"]).await;
+    allow_for_log_ids().await;
+    assert_eq!(new.node.cluster_log().await, None);
+    new.node.join(["a"]).await.unwrap();
+    new.reads("production").await;
+    assert!(!new.has("stale"));
+
+    let intended = Host::start(&net, "intended", &["c"], &["c"]).await;
+    intended.reads("stale").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lone_voter_follows_a_removed_voter_only_once_it_is_adopted() {
     let net = Network::new(1);
     let ([a, b, d], c) = recover_replaced_voter(&net).await;
