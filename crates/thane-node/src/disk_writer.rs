@@ -1,22 +1,24 @@
 //! Passes layer records to the application's store, on a thread that may block on disk I/O.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use thane_core::layer::APPLICATIONS;
 use thane_core::layer::limits::KEEPING_MAX;
 use thane_core::{Error, Input};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::error::StartError;
 use crate::host::Host;
 use crate::layer::Record;
 use crate::sync::lock;
+use crate::write_pacer::WritePacer;
 
 /// The application's store: it persists all of these records, in this order, or returns an error.
 pub(crate) type Keep = Box<dyn FnMut(&[Record]) -> Result<(), Error> + Send>;
@@ -72,9 +74,13 @@ impl WriteTimer {
     /// For how long a finished write says something about the disk.
     const RECENT: Duration = Duration::from_secs(60);
 
+    /// Returns when the current write began, which is now unless it has begun already.
+    fn begin(&self) -> Instant {
+        *lock(&self.0).running_since.get_or_insert_with(Instant::now)
+    }
+
     fn measure(&self, write: impl FnOnce()) {
-        let began = Instant::now();
-        lock(&self.0).running_since = Some(began);
+        let began = self.begin();
         write();
         *lock(&self.0) = Timing {
             running_since: None,
@@ -123,19 +129,14 @@ impl fmt::Debug for DiskWriter {
 
 impl DiskWriter {
     /// Starts the store's thread, if there is a store.
-    pub(crate) fn start(host: &Host, keep: Option<Keep>) -> Result<Self, StartError> {
+    pub(crate) fn start(
+        host: &Host,
+        keep: Option<Keep>,
+        pacer: Option<Arc<WritePacer>>,
+    ) -> Result<Self, StartError> {
         let (results, persisted) = mpsc::unbounded_channel();
         let timer = Arc::<WriteTimer>::default();
-        let waiting = keep.map(|mut keep| {
-            let open = results.clone();
-            let timer = Arc::clone(&timer);
-            host.spawn_writer(
-                "thane-records",
-                AT_ONCE_MAX,
-                move |batch| timer.measure(|| write(&mut keep, batch, &results)),
-                open,
-            )
-        });
+        let waiting = keep.map(|keep| spawn(host, keep, results, Arc::clone(&timer), pacer));
         let waiting = waiting.transpose().map_err(|error| StartError::Runtime {
             problem: format!("cannot start the record store's thread: {error}"),
         })?;
@@ -228,9 +229,46 @@ impl DiskWriter {
     }
 }
 
+/// Starts the thread, and returns its queue.
+fn spawn(
+    host: &Host,
+    mut keep: Keep,
+    results: mpsc::UnboundedSender<Persisted>,
+    timer: Arc<WriteTimer>,
+    pacer: Option<Arc<WritePacer>>,
+) -> io::Result<mpsc::UnboundedSender<(u64, Record)>> {
+    let can_wait =
+        |batch: &[(u64, Record)]| batch.iter().all(|(_, it)| WritePacer::paces(it.layer));
+    let begin = {
+        let (timer, pacer) = (Arc::clone(&timer), pacer.clone());
+        move |batch: &[_]| {
+            timer.begin();
+            let (pacer, can_wait) = (pacer.clone(), can_wait(batch));
+            async move {
+                if let Some(pacer) = pacer {
+                    pacer.pause(can_wait).await;
+                }
+            }
+        }
+    };
+
+    let is_simulated = host.is_simulated();
+    let open = results.clone();
+    let write = move |batch: &mut Vec<_>| {
+        let can_wait = can_wait(batch);
+        let mut keep = |records: &[Record]| match &pacer {
+            None => keep(records),
+            Some(pacer) if is_simulated => pacer.run(|| keep(records)),
+            Some(pacer) => pacer.pace(can_wait, || keep(records)),
+        };
+        timer.measure(|| write(&mut keep, batch, &results));
+    };
+    host.spawn_writer("thane-records", AT_ONCE_MAX, begin, write, open)
+}
+
 /// Passes a batch of records to the store, and reports the result of each.
 fn write(
-    keep: &mut Keep,
+    keep: &mut impl FnMut(&[Record]) -> Result<(), Error>,
     batch: &mut Vec<(u64, Record)>,
     results: &mpsc::UnboundedSender<Persisted>,
 ) {
@@ -269,7 +307,7 @@ mod tests {
             Ok(())
         };
         let mut writer: DiskWriter =
-            DiskWriter::start(&Host::default(), Some(Box::new(keep))).unwrap();
+            DiskWriter::start(&Host::default(), Some(Box::new(keep)), None).unwrap();
         writer.keep(40, 0, "a".into()).unwrap();
         assert_eq!(answer(&mut writer).await, (0, Ok(())));
         writer.keep(40, 1, "panic".into()).unwrap();
@@ -302,7 +340,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_store_a_record_is_rejected_with_a_fix() {
-        let mut writer: DiskWriter = DiskWriter::start(&Host::default(), None).unwrap();
+        let mut writer: DiskWriter = DiskWriter::start(&Host::default(), None, None).unwrap();
         let Persisted {
             layer,
             record,

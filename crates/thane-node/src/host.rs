@@ -16,7 +16,7 @@ use tokio::task::JoinError;
 
 use crate::error::StartError;
 use crate::sockets::{self, Sockets, TcpStream};
-use crate::system;
+use crate::{blocking, system};
 
 /// The real machine by default, or a machine on a test network. Without the `testing` feature, this
 /// type has no size.
@@ -60,7 +60,7 @@ impl Host {
 
     /// Runs slow or blocking work away from the runtime's threads, which also run gossip.
     pub async fn offload<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        if self.is_simulated() {
+        if self.is_simulated() || blocking::is_simulated() {
             return work();
         }
         match tokio::task::spawn_blocking(work)
@@ -78,12 +78,20 @@ impl Host {
     /// `batch_max`. When the queue closes, the thread drops `write` and then `open`, which tells
     /// its owner that the files are closed.
     ///
+    /// On a test network, `write` takes no time. Instead, a task awaits `begin` and then the
+    /// simulated disk before each call.
+    ///
     /// # Errors
     /// If the thread cannot be started.
-    pub fn spawn_writer<T: Send + 'static>(
+    pub fn spawn_writer<T: Send + 'static, F: Future<Output = ()> + Send>(
         &self,
         name: &str,
         batch_max: usize,
+        #[cfg_attr(
+            not(feature = "testing"),
+            expect(unused_variables, reason = "disks are real")
+        )]
+        begin: impl Fn(&[T]) -> F + Send + 'static,
         mut write: impl FnMut(&mut Vec<T>) + Send + 'static,
         open: impl Send + 'static,
     ) -> io::Result<mpsc::UnboundedSender<T>> {
@@ -91,8 +99,12 @@ impl Host {
         let mut batch = Vec::new();
         #[cfg(feature = "testing")]
         if let Some(machine) = &self.machine {
+            let disk = machine.disk();
             machine.spawn_writer(async move {
                 while queue.recv_many(&mut batch, batch_max).await > 0 {
+                    let beginning = begin(&batch);
+                    beginning.await;
+                    disk.commit().await;
                     write(&mut batch);
                     batch.clear();
                 }
@@ -110,6 +122,14 @@ impl Host {
                 drop((write, open));
             })?;
         Ok(sender)
+    }
+
+    /// Lets a test network label the log lines of the current task.
+    pub fn assign_task(&self) {
+        #[cfg(feature = "testing")]
+        if let Some(machine) = &self.machine {
+            machine.assign_task();
+        }
     }
 
     pub(crate) fn listen(&self, addr: SocketAddr) -> Result<Sockets, StartError> {

@@ -143,7 +143,7 @@ impl Writer {
     /// Writes a keyring. Logs the first failure, and the recovery.
     async fn write(&mut self, ring: Keyring) -> Result<(), Error> {
         let path = self.path.clone();
-        let writing = tokio::task::spawn_blocking(move || (write(&path, &ring), ring)).await;
+        let writing = crate::blocking::spawn_blocking(move || (write(&path, &ring), ring)).await;
         let (result, ring) = match writing {
             Ok((result, ring)) => (result, Some(ring)),
             // A bug, or runtime shutdown.

@@ -38,6 +38,8 @@ mod address_watch;
 pub mod addresses;
 mod advertise;
 mod backoff;
+#[doc(hidden)]
+pub mod blocking;
 mod builder;
 #[cfg(feature = "layers")]
 pub mod calls;
@@ -94,7 +96,10 @@ mod system;
 pub mod testing;
 #[cfg(feature = "layers")]
 pub mod topics;
-#[cfg(feature = "layers")]
+#[cfg_attr(
+    not(feature = "layers"),
+    expect(dead_code, reason = "only topics are paced")
+)]
 mod write_pacer;
 
 pub use addr::DEFAULT_PORT;

@@ -831,6 +831,7 @@ impl Node {
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Option<T> {
         let (reply, answer) = oneshot::channel();
+        self.inner.host.assign_task();
         self.inner.commands.send(command(reply)).await.ok()?;
         answer.await.ok()
     }
@@ -891,6 +892,7 @@ impl Node {
     /// The machine that this node runs on.
     #[doc(hidden)]
     pub fn host(&self) -> &crate::Host {
+        self.inner.host.assign_task();
         &self.inner.host
     }
 

@@ -17,6 +17,7 @@ use thane_core::{Event, Measure, Measurements};
 use tokio::sync::oneshot;
 
 use crate::Backoff;
+use crate::blocking::Background;
 use crate::error::{StartError, file_error};
 use crate::files::{self, Claim, foreign};
 use crate::sync::lock;
@@ -172,7 +173,7 @@ impl Opened {
             // The receiver is gone if the runtime has shut down.
             _ = done.send(());
         };
-        std::thread::Builder::new()
+        let thread = std::thread::Builder::new()
             .name("thane-snapshot".to_owned())
             .spawn(body)
             .map_err(|error| StartError::Snapshot {
@@ -181,6 +182,7 @@ impl Opened {
             })?;
         Ok(SnapshotWriter {
             records,
+            thread: thread.into(),
             finished,
             marks: Marks::default(),
             given_up: 0,
@@ -197,6 +199,8 @@ impl Opened {
 #[derive(Debug)]
 pub(crate) struct SnapshotWriter {
     records: SyncSender<Record>,
+    /// Dropped after `records`, which makes it exit.
+    thread: Background,
     finished: oneshot::Receiver<()>,
     /// The marks most recently sent to the thread.
     marks: Marks,
@@ -296,6 +300,7 @@ impl SnapshotWriter {
     /// Waits until everything is on disk, within a time limit.
     pub(crate) async fn finish(self) {
         drop(self.records);
+        drop(self.thread);
         if tokio::time::timeout(FINISH_MAX, self.finished)
             .await
             .is_err()

@@ -16,6 +16,9 @@ pub fn total() -> Duration {
     static START: OnceLock<Option<(Instant, Duration)>> = OnceLock::new();
     static TOTAL_MS: AtomicU64 = AtomicU64::new(0);
 
+    if crate::blocking::is_simulated() {
+        return Duration::ZERO;
+    }
     // The clocks are read in such an order that a delay between two readings never counts as
     // suspension.
     let start = START.get_or_init(|| Some((Instant::now(), since_boot()?)));

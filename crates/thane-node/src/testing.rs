@@ -25,6 +25,39 @@
 //! # }
 //! ```
 //!
+//! # Slow lines and disks
+//!
+//! By default, bandwidth is unlimited and disks take no time. Give a machine a [`Line`] or a slow
+//! disk to see how your application behaves there, and read its [`Usage`] to see what it costs:
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use std::time::Duration;
+//! use thane::Node;
+//! use thane::testing::{Line, Network};
+//!
+//! let net = Network::new(7);
+//! let _hub = Node::builder().name("hub").test_network(&net).start().await?;
+//! net.add("shop");
+//! net.set_line("shop", Line::kilobits(64).delay(Duration::from_millis(40)));
+//! net.set_commit_time("shop", Duration::from_millis(20));
+//! let shop = Node::builder().name("shop").test_network(&net).seeds(["hub"]).start().await?;
+//! shop.joined(Duration::from_secs(10)).await?;
+//!
+//! let before = net.usage("shop");
+//! tokio::time::sleep(Duration::from_secs(60)).await;
+//! let idle = net.usage("shop") - before;
+//! assert!(idle.bytes() < 60 * 2000, "{idle:?}");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A connection over a line behaves like TCP: it opens after a round trip, has a congestion window
+//! and bounded buffers, and sends lost data again. It has no keepalives, and never times out by
+//! itself. The application's own traffic can share the lines through [`Network::listen`] and
+//! [`Network::connect`].
+//!
 //! # Reproducing a run
 //!
 //! The seed determines the nodes' random numbers and which packets are lost, and the wall clock
@@ -36,24 +69,37 @@
 //! follows the real clock. Keys that nodes generate on a test network are predictable: never reuse
 //! its data directories in production.
 
+mod disk;
+mod line;
 mod links;
 mod machine;
 pub(crate) mod sockets;
+mod stream;
+mod tcp;
+pub(crate) mod thread;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
-use std::time::Duration;
-use std::{env, fmt, fs};
+use std::time::{Duration, SystemTime};
+use std::{env, fmt, fs, io};
 
 use tokio::time::Instant;
 
+use self::disk::Disk;
+pub use self::line::Line;
 use self::links::Links;
 pub(crate) use self::machine::Machine;
+use self::stream::Outlet;
+pub use self::stream::{Listener, Stream};
+pub use self::usage::Usage;
 use crate::sync::lock;
 use crate::system;
 
+/// The wall clock when a network is created, since 1970: the start of 2025.
+const EPOCH: Duration = Duration::from_secs(1_735_689_600);
 /// The first machine's address. A node does not look for loopback addresses on the real machine's
 /// interfaces.
 const FIRST_IP: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
@@ -81,6 +127,7 @@ struct Site {
     addr: SocketAddr,
     runs: u64,
     machine: Weak<Machine>,
+    disk: Arc<Disk>,
 }
 
 impl Network {
@@ -92,13 +139,26 @@ impl Network {
         let links = Links::start(seed);
         let sites = Mutex::default();
         let directory = OnceLock::new();
-        Self(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             seed,
             start: Instant::now(),
             links,
             sites,
             directory,
-        }))
+        });
+        thread::enter(&shared);
+        Self(shared)
+    }
+
+    /// Adds a machine without starting its node, so that it can get its line first. Starting a node
+    /// also adds its machine. If the machine exists, nothing changes.
+    pub fn add(&self, name: &str) {
+        add(&mut self.sites(), name);
+    }
+
+    /// The wall clock of all machines.
+    pub fn now(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + EPOCH + self.0.start.elapsed()
     }
 
     /// Blocks all traffic between two sets of nodes, in addition to earlier cuts. Packets are lost,
@@ -128,15 +188,13 @@ impl Network {
     /// If no node with one of these names has been started.
     #[track_caller]
     pub fn cut(&self, from: &str, to: &str) {
-        let sites = self.sites();
-        self.0
-            .links
-            .cut(site(&sites, from).addr, site(&sites, to).addr);
+        let [from, to] = [self.addr(from).ip(), self.addr(to).ip()];
+        self.0.links.state().cut(from, to);
     }
 
     /// Removes all partitions and cuts. Loss and delay stay as they are.
     pub fn heal(&self) {
-        self.0.links.heal();
+        self.0.links.state().heal();
     }
 
     /// Drops this fraction of all packets, from 0 to 1. Connections lose nothing, as with TCP.
@@ -145,17 +203,91 @@ impl Network {
     /// If the fraction is out of range.
     #[track_caller]
     pub fn loss(&self, fraction: f64) {
-        assert!(
-            (0.0..=1.0).contains(&fraction),
-            "invalid loss {fraction}: it must be from 0 to 1"
-        );
-        self.0.links.set_loss(fraction);
+        let fraction = line::checked_loss(fraction);
+        self.0.links.state().loss = fraction;
     }
 
     /// Sets the time that all traffic takes in each direction. The minimum is 1 ms, the resolution
     /// of Tokio's timers.
     pub fn delay(&self, delay: Duration) {
-        self.0.links.set_delay(delay);
+        self.0.links.state().delay = delay;
+    }
+
+    /// Connects a machine to the network through this line, in place of its earlier one. Packets
+    /// that are already queued keep their times.
+    ///
+    /// # Panics
+    /// If there is no machine with this name.
+    #[track_caller]
+    pub fn set_line(&self, name: &str, line: Line) {
+        let machine = self.addr(name).ip();
+        self.0.links.state().set_line(machine, line);
+    }
+
+    /// Sets the time that each write of a machine's storage and voter takes. It also applies to a
+    /// write in progress, so [`Duration::MAX`] hangs the disk until the next call. A crash loses the
+    /// write in progress.
+    ///
+    /// # Panics
+    /// If there is no machine with this name.
+    #[track_caller]
+    pub fn set_commit_time(&self, name: &str, time: Duration) {
+        site(&self.sites(), name).disk.set_commit_time(time);
+    }
+
+    /// Returns what a machine has used of its line and its disk.
+    ///
+    /// # Panics
+    /// If there is no machine with this name.
+    #[track_caller]
+    pub fn usage(&self, name: &str) -> Usage {
+        let machine = self.addr(name).ip();
+        let commits = site(&self.sites(), name).disk.commits();
+        Usage {
+            commits,
+            ..self.0.links.state().usage(machine)
+        }
+    }
+
+    /// Listens on a port of a machine, as another program there would. A crash of the machine's node
+    /// does not affect it.
+    ///
+    /// # Errors
+    /// If the port is in use.
+    ///
+    /// # Panics
+    /// If there is no machine with this name.
+    #[track_caller]
+    pub fn listen(&self, name: &str, port: u16) -> io::Result<Listener> {
+        self.program_on(name, port).listen()
+    }
+
+    /// Opens a connection from a program on one machine to a port of another, or of the same
+    /// machine. During a partition, this waits.
+    ///
+    /// # Errors
+    /// If nothing listens on that port.
+    ///
+    /// # Panics
+    /// If there is no machine with one of these names.
+    pub async fn connect(&self, from: &str, to: &str, port: u16) -> io::Result<Stream> {
+        let to = SocketAddr::new(self.addr(to).ip(), port);
+        self.program_on(from, 0).connect(to).await
+    }
+
+    /// Starts to record which machine each task uses first, for [`Network::machine_of_task`].
+    #[doc(hidden)]
+    pub fn track_tasks(&self) {
+        thread::track_tasks();
+    }
+
+    /// The name of the current task's machine, with which a shared log can label its lines.
+    #[doc(hidden)]
+    pub fn machine_of_task(&self) -> Option<String> {
+        let machine = thread::machine_of_task()?;
+        let sites = self.sites();
+        let (name, _) = sites.iter().find(|(_, site)| site.addr.ip() == machine)?;
+        Some(name.clone())
     }
 
     /// Stops a node and its voter as if their process had been killed: the node does not leave, and
@@ -206,23 +338,38 @@ impl Network {
     /// Prepares the machine with this name for a new run of its node.
     pub(crate) fn boot(&self, name: &str) -> Arc<Machine> {
         let mut sites = self.sites();
-        let addr = (
-            Ipv4Addr::from_bits(FIRST_IP.to_bits() + sites.len() as u32),
-            PORT,
-        )
-            .into();
-        let site = sites.entry(name.to_owned()).or_insert(Site {
-            addr,
-            runs: 0,
-            machine: Weak::new(),
-        });
+        let site = add(&mut sites, name);
         site.runs += 1;
-        Arc::new(Machine::new(self.clone(), name, site.addr, site.runs))
+        Arc::new(Machine::new(self.clone(), name, site))
+    }
+
+    #[track_caller]
+    fn addr(&self, name: &str) -> SocketAddr {
+        site(&self.sites(), name).addr
+    }
+
+    #[track_caller]
+    fn program_on(&self, name: &str, port: u16) -> Outlet {
+        Outlet {
+            links: Arc::clone(&self.0.links),
+            addr: SocketAddr::new(self.addr(name).ip(), port),
+            is_crashed: Arc::default(),
+        }
     }
 
     fn sites(&self) -> MutexGuard<'_, BTreeMap<String, Site>> {
         lock(&self.0.sites)
     }
+}
+
+fn add<'a>(sites: &'a mut BTreeMap<String, Site>, name: &str) -> &'a mut Site {
+    let ip = Ipv4Addr::from_bits(FIRST_IP.to_bits() + sites.len() as u32);
+    sites.entry(name.to_owned()).or_insert_with(|| Site {
+        addr: (ip, PORT).into(),
+        runs: 0,
+        machine: Weak::new(),
+        disk: Arc::default(),
+    })
 }
 
 #[track_caller]

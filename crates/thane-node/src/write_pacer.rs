@@ -5,12 +5,12 @@
 //! waits for ends the gap.
 
 use std::sync::{Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::sync::lock;
 
-/// The only layer whose writes are spaced out. Callers wait for every write of the other layers.
-pub(crate) const PACED_LAYER: u8 = thane_core::topics::NUMBER;
 /// The interval between two writes.
 const GAP: Duration = Duration::from_millis(10);
 /// The interval once records have kept arriving for [`UNREAD_AFTER`] without a subscriber or a
@@ -59,6 +59,17 @@ impl State {
 }
 
 impl WritePacer {
+    /// Whether a layer's writes are spaced out. Callers wait for every write of the other layers.
+    pub(crate) const fn paces(layer: u8) -> bool {
+        #[cfg(feature = "layers")]
+        return layer == thane_core::topics::NUMBER;
+        #[cfg(not(feature = "layers"))]
+        return {
+            _ = layer;
+            false
+        };
+    }
+
     /// Makes the next write skip its pause. Call this before the change, since its write can begin
     /// immediately.
     pub(crate) fn expedite(&self) {
@@ -95,6 +106,23 @@ impl WritePacer {
         }
         state.is_pausing = false;
         drop(state);
+        self.run(write)
+    }
+
+    /// Waits until a write is due on a test network, where no task may block.
+    pub(crate) async fn pause(&self, can_wait: bool) {
+        /// The resolution of Tokio's timers, so polling is as exact as a notification.
+        const TICK: Duration = Duration::from_millis(1);
+
+        let pauses = lock(&self.state).begin(Instant::now()) && can_wait;
+        let is_early = || lock(&self.state).remaining(Instant::now()) > Some(Duration::ZERO);
+        while pauses && is_early() {
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    /// Runs a write whose pause is over.
+    pub(crate) fn run<T>(&self, write: impl FnOnce() -> T) -> T {
         let result = write();
         lock(&self.state).last_write = Some(Instant::now());
         result

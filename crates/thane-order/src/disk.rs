@@ -426,7 +426,12 @@ impl Disk {
         let recorded = Arc::clone(&times);
         let mut store = Latching::new(store);
         let write = move |batch: &mut Vec<_>| commit(&mut store, batch, &recorded);
-        let writes = host.spawn_writer("thane-order-disk", BATCH_MAX, write, open)?;
+        let begun = Arc::clone(&times);
+        let begin = move |_: &[_]| {
+            lock(&begun).since = Some(Instant::now());
+            async {}
+        };
+        let writes = host.spawn_writer("thane-order-disk", BATCH_MAX, begin, write, open)?;
         Ok(Self {
             writes,
             times,

@@ -162,7 +162,7 @@ pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, CallE
     let request = decode(request)?;
     let members = node.members().await;
     // A slow pattern from another cell must not block the thread that sends probes.
-    let page = tokio::task::spawn_blocking(move || {
+    let page = crate::blocking::spawn_blocking(move || {
         page(members, &request).map(|it| wire::encode(&it).into())
     });
     page.await.map_err(failed)?

@@ -126,7 +126,7 @@ impl Driver {
                 bytes,
             } => {
                 #[cfg(feature = "layers")]
-                if layer != crate::write_pacer::PACED_LAYER && !APPLICATIONS.contains(&layer) {
+                if !crate::write_pacer::WritePacer::paces(layer) && !APPLICATIONS.contains(&layer) {
                     self.pacer.expedite();
                 }
                 let writer = if APPLICATIONS.contains(&layer) {

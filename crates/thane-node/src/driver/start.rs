@@ -51,9 +51,12 @@ pub(crate) fn prepare(
     }: Registry,
 ) -> Result<(Arc<Inner>, Events, impl Future<Output = ()> + Send), StartError> {
     let flush_max = core.config().tcp_timeout;
-    let writer = DiskWriter::start(&host, files.records)?;
+    let writer = DiskWriter::start(&host, files.records, None)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
-    let storage = DiskWriter::start(&host, storage)?;
+    #[cfg(feature = "layers")]
+    let storage = DiskWriter::start(&host, storage, Some(Arc::clone(&pacer)))?;
+    #[cfg(not(feature = "layers"))]
+    let storage = DiskWriter::start(&host, storage, None)?;
     warn_of_openness(&core);
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
     let (stop_in, stop) = watch::channel(false);

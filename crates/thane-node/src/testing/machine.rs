@@ -5,16 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::{fmt, io};
 
-use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::links::{Links, Protocol};
-use super::sockets::{self, Listener, Outlet, TcpListener, TcpStream, UdpSocket};
-use super::{Network, derive};
+use super::disk::Disk;
+use super::links::Links;
+use super::sockets::{self, TcpListener, TcpStream, UdpSocket};
+use super::stream::Outlet;
+use super::{Network, Site, derive, thread};
 use crate::sync::lock;
-
-/// The wall clock when a network is created: the start of 2025.
-const EPOCH_MS: u64 = 1_735_689_600_000;
 
 pub(crate) struct Machine {
     network: Network,
@@ -22,6 +20,7 @@ pub(crate) struct Machine {
     pub(crate) addr: SocketAddr,
     /// The number of times that a node has been started on this machine.
     run: u64,
+    disk: Arc<Disk>,
     draws: AtomicU64,
     is_crashed: Arc<AtomicBool>,
     /// Shuts down the node.
@@ -31,13 +30,14 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(super) fn new(network: Network, name: &str, addr: SocketAddr, run: u64) -> Self {
+    pub(super) fn new(network: Network, name: &str, site: &Site) -> Self {
         let (draws, is_crashed, stop, writers) = Default::default();
         Self {
             network,
             name: name.to_owned(),
-            addr,
-            run,
+            addr: site.addr,
+            run: site.runs,
+            disk: Arc::clone(&site.disk),
             draws,
             is_crashed,
             stop,
@@ -67,7 +67,7 @@ impl Machine {
     }
 
     pub(crate) fn unix_ms(&self) -> u64 {
-        EPOCH_MS + crate::milliseconds(self.network.0.start.elapsed())
+        crate::system::unix_ms(self.network.now())
     }
 
     pub(crate) fn random<const N: usize>(&self) -> [u8; N] {
@@ -84,6 +84,15 @@ impl Machine {
         writers.push(tokio::spawn(writer));
     }
 
+    pub(crate) fn disk(&self) -> Arc<Disk> {
+        Arc::clone(&self.disk)
+    }
+
+    /// Records that the current task belongs to this machine.
+    pub(crate) fn assign_task(&self) {
+        thread::assign_task(self.addr.ip());
+    }
+
     /// Resolves the name or the IP address of a node.
     pub(crate) fn resolve(&self, name: &str) -> Option<SocketAddr> {
         let sites = self.network.sites();
@@ -96,32 +105,17 @@ impl Machine {
     }
 
     pub(crate) fn listen(&self) -> io::Result<(UdpSocket, TcpListener)> {
-        let (listener, udp, tcp) = sockets::open(self.outlet());
-        if !self.links().listen(self.addr, listener) {
+        sockets::open(self.outlet()).ok_or_else(|| {
             let problem = format!(
                 "a node named {:?} is already running on this test network",
                 self.name
             );
-            return Err(io::Error::new(io::ErrorKind::AddrInUse, problem));
-        }
-        Ok((udp, tcp))
+            io::Error::new(io::ErrorKind::AddrInUse, problem)
+        })
     }
 
     pub(crate) async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        let outlet = self.outlet();
-        let (reply, connected) = oneshot::channel();
-        let connect = move |listener: Option<&Listener>| {
-            // The caller may have timed out during a partition.
-            if let Some(listener) = listener.filter(|_| !reply.is_closed()) {
-                _ = reply.send(listener.connect(outlet, to));
-            }
-        };
-        self.outlet().send(Protocol::Tcp, to, connect);
-        connected
-            .await
-            .ok()
-            .flatten()
-            .ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
+        self.outlet().connect(to).await.map(TcpStream::Simulated)
     }
 
     fn outlet(&self) -> Outlet {

@@ -2,108 +2,42 @@
 //! they replace in builds with the `testing` feature, so that the driver is the same in all builds.
 
 use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::task::{Context, Poll, ready};
-use std::{fmt, io};
 
-use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf, WriteHalf};
 use tokio::net;
 use tokio::sync::mpsc;
 
-use super::links::{Links, Protocol};
+use super::links::Datagram;
+use super::stream::{Listener, Outlet, Stream};
 use crate::sync::lock;
 
-/// Maximum number of packets, and of connections, that wait for a node. Additional ones are
-/// dropped.
-const BACKLOG: usize = 1024;
+/// Maximum number of packets that wait for a node. Additional ones are dropped.
+const INBOX_PACKETS_MAX: usize = 1024;
 
-type Packet = (SocketAddr, Bytes);
-
-/// A machine's means of sending.
-#[derive(Clone)]
-pub(crate) struct Outlet {
-    pub(super) links: Arc<Links>,
-    pub(super) addr: SocketAddr,
-    pub(super) is_crashed: Arc<AtomicBool>,
-}
-
-impl Outlet {
-    pub(super) fn send(
-        &self,
-        protocol: Protocol,
-        to: SocketAddr,
-        arrive: impl FnOnce(Option<&Listener>) + Send + 'static,
-    ) {
-        if !self.is_crashed.load(Ordering::Relaxed) {
-            self.links.send(protocol, self.addr, to, Box::new(arrive));
-        }
+/// Opens a node's two sockets. Returns `None` if its address is in use.
+pub(super) fn open(outlet: Outlet) -> Option<(UdpSocket, TcpListener)> {
+    let tcp = outlet.clone().listen().ok()?;
+    let (packets, queue) = mpsc::channel(INBOX_PACKETS_MAX);
+    if !outlet.kernel().bind(outlet.addr, packets) {
+        return None;
     }
-}
-
-impl fmt::Debug for Outlet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.addr.fmt(f)
-    }
-}
-
-/// The network's side of a node's two sockets.
-#[derive(Clone)]
-pub(super) struct Listener {
-    packets: mpsc::Sender<Packet>,
-    connections: mpsc::Sender<(SocketAddr, Channels)>,
-}
-
-/// Creates a node's sockets, and the listener that delivers to them.
-pub(super) fn open(outlet: Outlet) -> (Listener, UdpSocket, TcpListener) {
-    let (packets, queue) = mpsc::channel(BACKLOG);
-    let (connections, pending) = mpsc::channel(BACKLOG);
     let inbox = Mutex::new(Inbox { next: None, queue });
-    let udp = UdpSocket::Simulated(outlet.clone(), inbox);
-    let tcp = TcpListener::Simulated(outlet, pending);
-    (
-        Listener {
-            packets,
-            connections,
-        },
-        udp,
-        tcp,
-    )
-}
-
-impl Listener {
-    pub(super) fn is_open(&self) -> bool {
-        !self.packets.is_closed()
-    }
-
-    pub(super) async fn closed(&self) {
-        self.packets.closed().await;
-    }
-
-    /// Queues a connection for the node to accept. Returns the dialer's end, or `None` if the
-    /// connection is refused.
-    pub(super) fn connect(&self, dialer: Outlet, addr: SocketAddr) -> Option<TcpStream> {
-        let (to_acceptor, from_dialer) = mpsc::unbounded_channel();
-        let (to_dialer, from_acceptor) = mpsc::unbounded_channel();
-        self.connections
-            .try_send((dialer.addr, (to_dialer, from_dialer)))
-            .ok()?;
-        Some(TcpStream::simulated(
-            dialer,
-            addr,
-            (to_acceptor, from_acceptor),
-        ))
-    }
+    Some((
+        UdpSocket::Simulated(outlet, inbox),
+        TcpListener::Simulated(tcp),
+    ))
 }
 
 #[derive(Debug)]
 pub(crate) struct Inbox {
     /// The packet that made the socket readable.
-    next: Option<Packet>,
-    queue: mpsc::Receiver<Packet>,
+    next: Option<Datagram>,
+    queue: mpsc::Receiver<Datagram>,
 }
 
 #[derive(Debug)]
@@ -159,10 +93,9 @@ impl UdpSocket {
             Self::Real(socket) => return socket.try_send_to(packet, to),
             Self::Simulated(outlet, _) => outlet,
         };
-        let sent = (outlet.addr, Bytes::copy_from_slice(packet));
-        outlet.send(Protocol::Udp, to, move |listener| {
-            _ = listener.map(|it| it.packets.try_send(sent));
-        });
+        if !outlet.is_crashed() {
+            outlet.kernel().send_datagram(outlet.addr, to, packet);
+        }
         Ok(packet.len())
     }
 }
@@ -170,7 +103,7 @@ impl UdpSocket {
 #[derive(Debug)]
 pub(crate) enum TcpListener {
     Real(net::TcpListener),
-    Simulated(Outlet, mpsc::Receiver<(SocketAddr, Channels)>),
+    Simulated(Listener),
 }
 
 impl TcpListener {
@@ -184,78 +117,21 @@ impl TcpListener {
                 .accept()
                 .await
                 .map(|(stream, from)| (TcpStream::Real(stream), from)),
-            Self::Simulated(outlet, pending) => {
-                let (from, channels) = pending.recv().await.ok_or(io::ErrorKind::NotConnected)?;
-                Ok((TcpStream::simulated(outlet.clone(), from, channels), from))
+            Self::Simulated(listener) => {
+                let (stream, from) = listener.accept().await;
+                Ok((TcpStream::Simulated(stream), from))
             }
         }
-    }
-}
-
-/// The peer's receive queue and our own. A stream ends when its queue closes.
-type Channels = (mpsc::UnboundedSender<Bytes>, mpsc::UnboundedReceiver<Bytes>);
-
-/// One end of a simulated connection. Writes never block.
-#[derive(Debug)]
-pub(crate) struct Connection {
-    outlet: Outlet,
-    peer: SocketAddr,
-    /// `None` after a shutdown.
-    outgoing: Option<mpsc::UnboundedSender<Bytes>>,
-    incoming: mpsc::UnboundedReceiver<Bytes>,
-    unread: Bytes,
-}
-
-impl Connection {
-    /// Waits until `unread` has data or the stream has ended. Returns the number of bytes that fit
-    /// in `space`.
-    fn poll_unread(&mut self, context: &mut Context<'_>, space: usize) -> Poll<usize> {
-        while self.unread.is_empty() {
-            let Some(bytes) = ready!(self.incoming.poll_recv(context)) else {
-                break;
-            };
-            self.unread = bytes;
-        }
-        Poll::Ready(self.unread.len().min(space))
-    }
-
-    /// Closes the peer's queue after the data in flight. The operating system does this even for a
-    /// process that was killed.
-    fn shutdown(&mut self) {
-        if let Some(outgoing) = self.outgoing.take() {
-            self.outlet.links.send(
-                Protocol::Tcp,
-                self.outlet.addr,
-                self.peer,
-                Box::new(|_| drop(outgoing)),
-            );
-        }
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.shutdown();
     }
 }
 
 #[derive(Debug)]
 pub(crate) enum TcpStream {
     Real(net::TcpStream),
-    Simulated(Connection),
+    Simulated(Stream),
 }
 
 impl TcpStream {
-    fn simulated(outlet: Outlet, peer: SocketAddr, (outgoing, incoming): Channels) -> Self {
-        Self::Simulated(Connection {
-            outlet,
-            peer,
-            outgoing: Some(outgoing),
-            incoming,
-            unread: Bytes::new(),
-        })
-    }
-
     pub(crate) async fn connect(to: SocketAddr) -> io::Result<Self> {
         net::TcpStream::connect(to).await.map(Self::Real)
     }
@@ -269,13 +145,10 @@ impl TcpStream {
     }
 
     pub(crate) async fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let connection = match self {
-            Self::Real(stream) => return stream.peek(buffer).await,
-            Self::Simulated(connection) => connection,
-        };
-        let length = poll_fn(|context| connection.poll_unread(context, buffer.len())).await;
-        buffer[..length].copy_from_slice(&connection.unread[..length]);
-        Ok(length)
+        match self {
+            Self::Real(stream) => stream.peek(buffer).await,
+            Self::Simulated(stream) => stream.peek(buffer).await,
+        }
     }
 
     pub(crate) fn into_split(self) -> (ReadHalf<Self>, WriteHalf<Self>) {
@@ -289,13 +162,10 @@ impl AsyncRead for TcpStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let connection = match self.get_mut() {
-            Self::Real(stream) => return Pin::new(stream).poll_read(context, buffer),
-            Self::Simulated(connection) => connection,
-        };
-        let length = ready!(connection.poll_unread(context, buffer.remaining()));
-        buffer.put_slice(&connection.unread.split_to(length));
-        Poll::Ready(Ok(()))
+        match self.get_mut() {
+            Self::Real(stream) => Pin::new(stream).poll_read(context, buffer),
+            Self::Simulated(stream) => Pin::new(stream).poll_read(context, buffer),
+        }
     }
 }
 
@@ -305,33 +175,21 @@ impl AsyncWrite for TcpStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let connection = match self.get_mut() {
-            Self::Real(stream) => return Pin::new(stream).poll_write(context, bytes),
-            Self::Simulated(connection) => connection,
-        };
-        let outgoing = connection
-            .outgoing
-            .clone()
-            .ok_or(io::ErrorKind::BrokenPipe)?;
-        let sent = Bytes::copy_from_slice(bytes);
-        connection
-            .outlet
-            .send(Protocol::Tcp, connection.peer, move |_| {
-                _ = outgoing.send(sent);
-            });
-        Poll::Ready(Ok(bytes.len()))
+        match self.get_mut() {
+            Self::Real(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::Simulated(stream) => Pin::new(stream).poll_write(context, bytes),
+        }
     }
 
     fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Neither kind has a buffer.
+        // Both kinds send their data without being asked to.
         Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Real(stream) => return Pin::new(stream).poll_shutdown(context),
-            Self::Simulated(connection) => connection.shutdown(),
+            Self::Real(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::Simulated(stream) => Pin::new(stream).poll_shutdown(context),
         }
-        Poll::Ready(Ok(()))
     }
 }

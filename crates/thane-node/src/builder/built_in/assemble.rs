@@ -13,7 +13,6 @@ use crate::error::StartError;
 use crate::layer::Record;
 use crate::node::Node;
 use crate::storage::{Changes, Storage};
-use crate::write_pacer::{PACED_LAYER, WritePacer};
 use crate::{access, calls, cells, consistent, kv, services, topics};
 
 pub(in crate::builder) fn start(
@@ -41,8 +40,7 @@ pub(in crate::builder) fn start(
         access::register(&mut registry, view);
     }
     topics::register(&mut registry, core.topics_view(), storage.is_some());
-    let pacer = (!core.host.is_simulated()).then(|| Arc::clone(&registry.pacer));
-    let storage = storage.map(|storage| write_behind(storage, pacer));
+    let storage = storage.map(write_behind);
 
     let has_services = core.config().services;
     let (inner, events, driver) = driver::prepare(core, transport, tls, files, storage, registry)?;
@@ -61,24 +59,16 @@ pub(in crate::builder) fn start(
     Ok((node, events))
 }
 
-/// Writes the records of Thane's own layers to the storage. A test network has no pacer, because it
-/// must not block.
-fn write_behind(mut storage: Box<dyn Storage>, pacer: Option<Arc<WritePacer>>) -> Keep {
+/// Writes the records of Thane's own layers to the storage.
+fn write_behind(mut storage: Box<dyn Storage>) -> Keep {
     Box::new(move |records: &[Record]| {
-        let mut write = || {
-            let changes: Result<Vec<_>, _> = records
-                .iter()
-                .map(|record| changes(&record.bytes).map(|rows| Changes::new(record.layer, rows)))
-                .collect();
-            changes
-                .map_err(|error| error.to_string())
-                .and_then(|changes| storage.write(&changes))
-        };
-        let can_wait = records.iter().all(|record| record.layer == PACED_LAYER);
-        match &pacer {
-            Some(pacer) => pacer.pace(can_wait, write),
-            None => write(),
-        }
-        .map_err(Error::internal)
+        let changes: Result<Vec<_>, _> = records
+            .iter()
+            .map(|record| changes(&record.bytes).map(|rows| Changes::new(record.layer, rows)))
+            .collect();
+        changes
+            .map_err(|error| error.to_string())
+            .and_then(|changes| storage.write(&changes))
+            .map_err(Error::internal)
     })
 }
