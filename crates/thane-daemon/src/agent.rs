@@ -27,6 +27,8 @@ pub mod seeds;
 mod serving;
 mod settings;
 mod signals;
+#[cfg(feature = "testing")]
+pub mod simulated;
 mod start;
 mod supervise;
 mod tags_file;

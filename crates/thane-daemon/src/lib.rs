@@ -25,6 +25,7 @@ mod http;
 pub mod interface;
 mod listen;
 mod logging;
+mod machine;
 pub mod mdns;
 mod metrics;
 pub mod operations;

@@ -154,8 +154,7 @@ impl Metrics {
     /// An unreachable sink is not an error, and is retried every few seconds.
     ///
     /// # Errors
-    /// A message for display, if listening on `metrics_addr` or installing the signal handler
-    /// fails.
+    /// A message for display, if listening on `metrics_addr` fails.
     pub(crate) async fn start(
         config: &MetricsConfig,
         tasks: &mut JoinSet<()>,
@@ -219,15 +218,23 @@ impl Metrics {
                 .map_err(|error| failed(error.to_string()))?;
             tasks.spawn(http::serve(listener, metrics.clone()));
         }
+        Ok(metrics)
+    }
+
+    /// Starts a task in `tasks` that writes the metrics to standard error on SIGUSR1.
+    ///
+    /// # Errors
+    /// A message for display, if the signal handler cannot be installed.
+    pub(crate) fn dump_on_signal(&self, tasks: &mut JoinSet<()>) -> anyhow::Result<()> {
         let mut asked = signal(SignalKind::user_defined1())
             .map_err(|error| anyhow!("SIGUSR1 cannot be caught: {error}"))?;
-        let dumping = metrics.clone();
+        let dumping = self.clone();
         tasks.spawn(async move {
             while asked.recv().await.is_some() {
                 dumping.dump_to_stderr();
             }
         });
-        Ok(metrics)
+        Ok(())
     }
 
     /// Starts a task in `tasks` that periodically reads the library's counters.

@@ -29,14 +29,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use thane_http::{Listener, Socket};
+use thane_http::{AnyListener, AnySocket};
 use thane_term::{hostport, unix_socket};
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
 use crate::connection_limiter::{Activity, ConnectionLimiter};
 use crate::drop_counters::NoticeLimit;
-use crate::listen::listen;
+use crate::machine::Machine;
 use crate::operations::Backend;
 use crate::unix_listener::{self, SocketFile};
 
@@ -59,7 +59,7 @@ struct Shared {
 /// A listening server.
 #[derive(Debug)]
 pub(crate) struct RpcServer {
-    listener: Listener,
+    listener: AnyListener,
     _socket_file: Option<SocketFile>,
 }
 
@@ -69,20 +69,20 @@ impl RpcServer {
     /// # Errors
     /// Go's message, which scripts match
     /// (`listen tcp 127.0.0.1:7373: bind: address already in use`), and a suggested fix.
-    pub(crate) async fn bind(address: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn bind(machine: &Machine, address: &str) -> anyhow::Result<Self> {
         if let Some(path) = unix_socket::path(address) {
             let (listener, file) = unix_listener::listen(path)?;
             return Ok(Self {
-                listener,
+                listener: AnyListener::Real(listener),
                 _socket_file: Some(file),
             });
         }
         let parts = hostport::split_with_port(address);
         let (host, port) =
             parts.map_err(|problem| anyhow!("listen tcp: {problem}; use -rpc-addr=HOST:PORT"))?;
-        match listen(host, port).await {
+        match machine.listen(host, port).await {
             Ok(listener) => Ok(Self {
-                listener: listener.into(),
+                listener,
                 _socket_file: None,
             }),
             Err(error) => Err(anyhow!(
@@ -153,7 +153,7 @@ impl RpcServer {
     }
 }
 
-async fn serve(stream: Socket, peer: SocketAddr, shared: Arc<Shared>, activity: Activity) {
+async fn serve(stream: AnySocket, peer: SocketAddr, shared: Arc<Shared>, activity: Activity) {
     client::serve(stream, peer, shared, &activity).await;
 }
 
@@ -188,7 +188,9 @@ mod tests {
 
     /// Sends each request in turn, and checks the errors in its responses.
     async fn check(key: &str, conversation: &[(Request, &[&str])]) {
-        let server = RpcServer::bind("127.0.0.1:0").await.unwrap();
+        let server = RpcServer::bind(&Machine::default(), "127.0.0.1:0")
+            .await
+            .unwrap();
         let mut client = TcpStream::connect(server.local_addr().unwrap())
             .await
             .unwrap();
@@ -283,7 +285,9 @@ mod tests {
 
     #[tokio::test]
     async fn addresses_that_cannot_be_listened_on_are_named() {
-        let taken = RpcServer::bind("127.0.0.1:0").await.unwrap();
+        let taken = RpcServer::bind(&Machine::default(), "127.0.0.1:0")
+            .await
+            .unwrap();
         let address = taken.local_addr().unwrap();
         for (text, message) in [
             (
@@ -316,7 +320,10 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                RpcServer::bind(&text).await.unwrap_err().to_string(),
+                RpcServer::bind(&Machine::default(), &text)
+                    .await
+                    .unwrap_err()
+                    .to_string(),
                 message
             );
         }

@@ -40,6 +40,8 @@ pub use self::consul::{
 };
 pub use self::error::{ApiError, ERROR_KIND};
 pub use self::params::Params;
+#[doc(hidden)]
+pub use self::server::{AnyListener, AnySocket, serve_any};
 pub use self::server::{
     Attached, Declaration, DeclaredRoute, Drain, EVENT_STREAM, InFlight, Limits, Listener,
     Observer, Refusal, Responded, Silence, Site, Socket, Tls, Upgraded, serve, serve_all, upgrade,

@@ -5,6 +5,7 @@
 //! sits between hyper and the socket, and tolerates everything that Go's server does, because
 //! Consul clients rely on that.
 
+mod any_socket;
 mod connection;
 pub(crate) mod declarations;
 mod drain;
@@ -43,6 +44,7 @@ use thane::notice_limit::NoticeLimit;
 use thane::sync::lock;
 use tokio::task::JoinSet;
 
+pub use self::any_socket::{AnyListener, AnySocket};
 use self::connection::{Connection, Transport};
 pub use self::declarations::{Declaration, DeclaredRoute};
 pub use self::drain::{Drain, InFlight};
@@ -100,6 +102,15 @@ pub async fn serve(listener: impl Into<Listener>, site: Site, limits: Limits, tl
 /// Like [`serve`], but on several sockets, each with or without TLS. The limits apply to all of
 /// them together.
 pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limits: Limits) {
+    let listeners = listeners
+        .into_iter()
+        .map(|(listener, tls)| (AnyListener::Real(listener), tls));
+    serve_any(listeners.collect(), site, limits).await;
+}
+
+/// Like [`serve_all`], but also on a test network.
+#[doc(hidden)]
+pub async fn serve_any(listeners: Vec<(AnyListener, Option<Tls>)>, site: Site, limits: Limits) {
     let server = |tls| {
         Arc::new(Server {
             site: site.clone(),
@@ -159,8 +170,8 @@ pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limi
 /// Waits for a connection on any of the listeners. They take turns, so that a busy one cannot
 /// starve the others.
 async fn accept_any(
-    listeners: &mut [(Listener, Arc<Server>)],
-) -> (io::Result<(Socket, SocketAddr)>, Arc<Server>) {
+    listeners: &mut [(AnyListener, Arc<Server>)],
+) -> (io::Result<(AnySocket, SocketAddr)>, Arc<Server>) {
     poll_fn(|cx| {
         for _turn in 0..listeners.len() {
             listeners.rotate_left(1);
@@ -191,7 +202,7 @@ impl Server {
     }
 
     /// Rejects a connection without waiting for its request, so that it holds no file descriptor.
-    fn turn_away(&self, stream: &Socket, client: IpAddr, refusal: Refusal, text: &str) {
+    fn turn_away(&self, stream: &AnySocket, client: IpAddr, refusal: Refusal, text: &str) {
         self.report(refusal, client);
         // A TLS client would not understand a plain response.
         if self.tls.is_none() {
@@ -208,7 +219,7 @@ impl Server {
         }
     }
 
-    async fn connect(self: Arc<Self>, stream: Socket, slot: Slot) {
+    async fn connect(self: Arc<Self>, stream: AnySocket, slot: Slot) {
         let is_local = slot.address.is_loopback() || stream.local_ip() == Some(slot.address);
         match &self.tls {
             None => self.converse(stream, slot.address, is_local).await,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use thane::Node;
 use thane::access::{Authorizer, AuthorizerSettings, Enforcement, Record};
+use thane::blocking::spawn_blocking;
 use thane_api::client::host_token;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::config::Layer;

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 
 use anyhow::{anyhow, bail};
 use thane_api::exposure::is_loopback;
-use thane_http::Listener;
+use thane_http::AnyListener;
 use thane_term::{hostport, unix_socket};
 
-use crate::listen::listen;
+use crate::machine::Machine;
 use crate::unix_listener::{self, SocketFile};
 
 /// Maximum number of addresses in `http_addr` or `dns_addr`.
@@ -25,7 +25,7 @@ pub(super) struct HttpAddress {
 /// A socket of the HTTP server.
 #[derive(Debug)]
 pub(super) struct HttpListener {
-    pub(super) listener: Listener,
+    pub(super) listener: AnyListener,
     pub(super) uses_tls: bool,
     pub(super) socket_file: Option<SocketFile>,
 }
@@ -108,8 +108,12 @@ impl HttpAddress {
     ///
     /// # Errors
     /// A message for the user.
-    pub(super) async fn bind(&self, reach: Reach) -> anyhow::Result<HttpListener> {
-        self.listen(reach).await.map_err(|reason| {
+    pub(super) async fn bind(
+        &self,
+        machine: &Machine,
+        reach: Reach,
+    ) -> anyhow::Result<HttpListener> {
+        self.listen(machine, reach).await.map_err(|reason| {
             anyhow!(
                 "Error starting the -http-addr listener on {}: {reason}",
                 self.address
@@ -117,21 +121,23 @@ impl HttpAddress {
         })
     }
 
-    async fn listen(&self, reach: Reach) -> anyhow::Result<HttpListener> {
+    async fn listen(&self, machine: &Machine, reach: Reach) -> anyhow::Result<HttpListener> {
         let address = &self.address;
         let uses_tls = self.uses_tls;
         if let Some(path) = unix_socket::path(address) {
             let (listener, file) = unix_listener::listen(path)?;
             return Ok(HttpListener {
-                listener,
+                listener: AnyListener::Real(listener),
                 uses_tls,
                 socket_file: Some(file),
             });
         }
         let (host, port) = own_host_and_port("http-addr", address)?;
-        let listener = listen(&host, port).await?;
-        let ip = listener.local_addr()?.ip();
-        if reach == Reach::Loopback && !is_loopback(ip) {
+        let listener = machine.listen(&host, port).await?;
+        let is_local = listener
+            .tcp_addr()
+            .is_some_and(|addr| is_loopback(addr.ip()));
+        if reach == Reach::Loopback && !is_local {
             bail!(
                 "this address is reachable from other hosts, so it requires a token; set rpc_auth, \
                  or listen on 127.0.0.1. If you trust every host that can reach it, set \
@@ -139,7 +145,7 @@ impl HttpAddress {
             );
         }
         Ok(HttpListener {
-            listener: listener.into(),
+            listener,
             uses_tls,
             socket_file: None,
         })

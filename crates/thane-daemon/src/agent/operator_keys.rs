@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use thane::access::checkpoint::Checkpoint;
 use thane::access::limits::RECORD_BYTES_MAX;
 use thane::access::{OperatorPublicKey, Record, Snapshot, kind};
+use thane::blocking::spawn_blocking;
 use thane::identity::{Standing, is_identity_record};
 use thane::{CollectExt, Node};
 use thane_config::document::folder::contents;
 use thane_term::format::some_of;
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 /// Maximum number of members or records that a message names.

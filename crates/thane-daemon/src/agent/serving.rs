@@ -31,6 +31,7 @@ use super::file_limit::FileLimit;
 use super::listeners::{self, HttpAddress, HttpListener, Reach};
 use super::settings::Settings;
 use crate::http::{self, ConsulControl};
+use crate::machine::Machine;
 use crate::operations::{Agent, Backend, doctor};
 use crate::page::Page;
 use crate::page::agent::AgentSource;
@@ -162,10 +163,10 @@ impl ServingSettings {
     ///
     /// # Errors
     /// A message for the user.
-    pub(super) async fn bind_http(&self) -> anyhow::Result<Vec<HttpListener>> {
+    pub(super) async fn bind_http(&self, machine: &Machine) -> anyhow::Result<Vec<HttpListener>> {
         let mut listeners = Vec::new();
         for address in &self.http_addrs {
-            listeners.push(address.bind(self.reach).await?);
+            listeners.push(address.bind(machine, self.reach).await?);
         }
         Ok(listeners)
     }
@@ -287,6 +288,7 @@ impl Serving {
     /// A message for the user.
     pub(super) async fn start(
         settings: &Settings,
+        machine: &Machine,
         agent: &Arc<Agent>,
         backend: &Arc<Backend>,
         files: FileLimit,
@@ -403,7 +405,7 @@ impl Serving {
         }
         let listeners = match bound {
             Some(listeners) => listeners,
-            None => serving.bind_http().await?,
+            None => serving.bind_http(machine).await?,
         };
         let http_addrs = listeners
             .iter()
@@ -428,7 +430,7 @@ impl Serving {
         }
         if let Some(api) = api.filter(|_| !sockets.is_empty()) {
             let site = site(&api, agent, backend, &mut servers);
-            servers.spawn(thane_http::serve_all(sockets, site, files.http_limits()));
+            servers.spawn(thane_http::serve_any(sockets, site, files.http_limits()));
         }
         Ok(Self {
             _servers: servers,

@@ -32,6 +32,7 @@ use super::serving::ServingSettings;
 use super::tags_file::TagsFile;
 use crate::base64_key;
 use crate::handlers::HandlerSpec;
+use crate::machine::Machine;
 use crate::metrics::MetricsConfig;
 
 /// Minimum for the join retry interval and the broadcast timeout.
@@ -149,6 +150,7 @@ pub(super) struct Discovery {
 /// Addresses and protocol settings that are read only at startup.
 #[derive(Debug)]
 pub(super) struct Place {
+    pub(super) machine: Machine,
     pub(super) bind: SocketAddr,
     /// The interface, if it determined the address in `bind`.
     pub(super) interface: Option<String>,
@@ -342,6 +344,7 @@ impl Settings {
         let (encrypt_key, profile) = self.key_and_profile()?;
         let warning = advertise.and_then(|advertise| self.port_warning(bind, advertise));
         Ok(Place {
+            machine: Machine::default(),
             bind,
             interface,
             advertise,

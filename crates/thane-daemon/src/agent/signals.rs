@@ -63,7 +63,7 @@ impl Held {
     /// received first.
     pub(super) fn release(self) -> io::Result<Signals> {
         match self {
-            Self::Reload(hangup) => Ok(Signals {
+            Self::Reload(hangup) => Ok(Signals::Real {
                 interrupt: signal(SignalKind::interrupt())?,
                 terminate: signal(SignalKind::terminate())?,
                 hangup,
@@ -76,21 +76,37 @@ impl Held {
 
 /// Receives the agent's signals.
 #[derive(Debug)]
-pub(super) struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    hangup: Signal,
-    quit: Signal,
+pub(super) enum Signals {
+    Real {
+        interrupt: Signal,
+        terminate: Signal,
+        hangup: Signal,
+        quit: Signal,
+    },
+    #[cfg(feature = "testing")]
+    Simulated(tokio::sync::mpsc::UnboundedReceiver<Caught>),
 }
 
 impl Signals {
     /// Waits for the next signal. Cancel-safe.
     pub(super) async fn next(&mut self) -> Caught {
-        tokio::select! {
-            _ = self.interrupt.recv() => Caught::Interrupt,
-            _ = self.terminate.recv() => Caught::Terminated,
-            _ = self.hangup.recv() => Caught::Hangup,
-            _ = self.quit.recv() => Caught::Quit,
+        match self {
+            Self::Real {
+                interrupt,
+                terminate,
+                hangup,
+                quit,
+            } => tokio::select! {
+                _ = interrupt.recv() => Caught::Interrupt,
+                _ = terminate.recv() => Caught::Terminated,
+                _ = hangup.recv() => Caught::Hangup,
+                _ = quit.recv() => Caught::Quit,
+            },
+            #[cfg(feature = "testing")]
+            Self::Simulated(signals) => match signals.recv().await {
+                Some(caught) => caught,
+                None => std::future::pending().await,
+            },
         }
     }
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use thane::blocking::spawn_blocking;
 use thane::files::Claim;
 use thane::{Events, Key, Node, StartError, Tags};
 use thane_order::Order;
 use thane_storage::DataDir;
 use thane_term::output::agent_title;
 use thane_term::{host, hostport};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::access::{AccessControl, issue_host_token};
@@ -25,7 +26,7 @@ use crate::events::deliver_events;
 use crate::events::hub::Timing;
 use crate::events::kv::Watched;
 use crate::events::topics::Followed;
-use crate::handlers::{HandlerSpec, Handlers, reap_orphans};
+use crate::handlers::{HandlerSpec, Handlers};
 use crate::history::Recording;
 use crate::logging::{Console, Log};
 use crate::mdns::{self, MdnsConfig, MdnsHandle};
@@ -98,7 +99,7 @@ pub(super) async fn start(
     // client's first request waits instead of being refused.
     let token = settings.rpc_auth.as_deref();
     let bound = if settings.is_dev {
-        Some(settings.serving.bind_http().await?)
+        Some(settings.serving.bind_http(&place.machine).await?)
     } else {
         None
     };
@@ -127,7 +128,7 @@ pub(super) async fn start(
     let listening = async {
         let discovery = discover(settings, &agent)
             .map_err(|reason| anyhow!("Error starting mDNS listener: {reason}"))?;
-        let server = RpcServer::bind(&settings.rpc_addr).await;
+        let server = RpcServer::bind(&place.machine, &settings.rpc_addr).await;
         let server = server.map_err(|reason| anyhow!("Error starting RPC listener: {reason}"))?;
         if settings.is_dev && settings.order.0 == [agent.node.name()] {
             dev::wait_for_leader(&agent.node).await;
@@ -135,7 +136,7 @@ pub(super) async fn start(
         Ok((
             discovery,
             server,
-            Serving::start(settings, &agent, &backend, files, bound).await?,
+            Serving::start(settings, &place.machine, &agent, &backend, files, bound).await?,
         ))
     };
     let (discovery, server, serving) = or_shut_down(&agent.node, listening.await).await?;
@@ -169,13 +170,12 @@ pub(super) async fn start(
     let mut delivery = JoinSet::new();
     let own_name = agent.node.name().to_owned();
     let catalog = agent.node.services().catalog().clone();
-    delivery.spawn(deliver_events(
-        events,
-        Arc::clone(&agent.hub),
-        own_name,
-        catalog,
-    ));
-    tokio::spawn(reap_orphans());
+    let delivering = deliver_events(events, Arc::clone(&agent.hub), own_name, catalog);
+    let machine = agent.node.host().clone();
+    delivery.spawn(async move {
+        machine.assign_task();
+        delivering.await;
+    });
     let rpc_addr = server.local_addr();
     let shown_rpc_addr = shown_rpc_addr(&settings.rpc_addr, &server);
     if let Some(directory) = settings
@@ -468,7 +468,7 @@ async fn start_node(
         thane::failures::enable(config);
         tuning.apply(config);
     });
-    let started = builder.start_with_events().await;
+    let started = place.machine.host(builder).start_with_events().await;
     started.map_err(|failure| anyhow!("Error creating Serf: {}", describe(&failure)))
 }
 

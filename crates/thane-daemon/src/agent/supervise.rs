@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{anyhow, bail};
 use thane::Stopped;
+use thane::blocking::spawn_blocking;
 use thane_api::expiry;
 use thane_api::exposure::{Exposure, Surface};
 use thane_term::exit::Exit;
@@ -14,7 +15,7 @@ use thane_term::goflags::Parsed;
 use thane_term::output::complain;
 use thane_wire::rpc::Reloaded;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
@@ -24,7 +25,7 @@ use super::settings::Settings;
 use super::signals::{self, Caught, Held, Signals};
 use super::start::{Running, discover, start};
 use super::{config, operator_keys, serving, validation};
-use crate::handlers::HandlerSpec;
+use crate::handlers::{HandlerSpec, reap_orphans};
 use crate::logging::{Console, Log, LogLevel, SyslogSink};
 use crate::metrics::Metrics;
 use crate::operations::agent::Leaving;
@@ -117,6 +118,7 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
     }
     let mut sinks = JoinSet::new();
     let metrics = Metrics::start(&settings.metrics, &mut sinks).await?;
+    metrics.dump_on_signal(&mut sinks)?;
     let place = settings.place().await?;
     if let Some(interface) = &place.interface {
         console.output(&format!(
@@ -135,16 +137,8 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
     // Differs from Serf, which drops the lines logged before the failure.
     let running = started.inspect_err(|_| log.open_gate())?;
     metrics.watch(&running.agent.node, &mut sinks);
-    let latest = settings.clone();
-    let supervisor = Supervisor {
-        console,
-        log: &log,
-        flags,
-        settings: &settings,
-        latest,
-        start_seeds: Vec::new(),
-        running,
-    };
+    tokio::spawn(reap_orphans());
+    let supervisor = Supervisor::new(console, &log, flags, &settings, running);
     Ok(supervisor.run(held).await)
 }
 
@@ -173,7 +167,8 @@ async fn read_again(flags: &Parsed) -> anyhow::Result<Settings> {
     }
 }
 
-struct Supervisor<'a> {
+/// Looks after an agent that has started.
+pub(super) struct Supervisor<'a> {
     console: &'a Console,
     log: &'a Log,
     flags: &'a Parsed,
@@ -198,8 +193,27 @@ enum End {
     Quit,
 }
 
-impl Supervisor<'_> {
-    async fn run(mut self, held: Held) -> Exit {
+impl<'a> Supervisor<'a> {
+    pub(super) fn new(
+        console: &'a Console,
+        log: &'a Log,
+        flags: &'a Parsed,
+        settings: &'a Settings,
+        running: Running,
+    ) -> Self {
+        Self {
+            console,
+            log,
+            flags,
+            settings,
+            latest: settings.clone(),
+            start_seeds: Vec::new(),
+            running,
+        }
+    }
+
+    /// Runs the agent until it exits.
+    pub(super) async fn run(mut self, held: Held) -> Exit {
         self.warn_of_exposure().await;
         if self.settings.is_unconfigured() && self.flags.is_set(config::CONFIG_FILE) {
             info!(target: "agent", "the configuration has no seeds, keys or tokens; to set up a secured cluster, see \

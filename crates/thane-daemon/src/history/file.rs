@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::ensure;
 use serde::{Deserialize, Serialize};
+use thane::blocking::Background;
 use thane::sync::lock;
 use thane_config::document::folder::contents;
 use tokio::sync::oneshot;
@@ -62,6 +63,8 @@ pub(super) fn decode(bytes: &[u8], now: u64) -> anyhow::Result<Journal> {
 /// A thread that writes the journal, so that a slow disk delays nothing else.
 pub(super) struct Writer {
     requests: SyncSender<()>,
+    /// Dropped after `requests`, which makes it exit.
+    thread: Background,
     finished: oneshot::Receiver<()>,
 }
 
@@ -70,7 +73,7 @@ impl Writer {
         let (requests, pending) = mpsc::sync_channel(1);
         let (running, finished) = oneshot::channel();
         let thread = std::thread::Builder::new().name("thane-history".into());
-        thread.spawn(move || {
+        let thread = thread.spawn(move || {
             let _running = running;
             let mut appended = 0;
             for () in pending {
@@ -78,7 +81,11 @@ impl Writer {
                 report(&path, &journal, result);
             }
         })?;
-        Ok(Self { requests, finished })
+        Ok(Self {
+            requests,
+            thread: thread.into(),
+            finished,
+        })
     }
 
     pub(super) fn save_soon(&self) {
@@ -89,6 +96,7 @@ impl Writer {
     pub(super) async fn finish(self) {
         self.save_soon();
         drop(self.requests);
+        drop(self.thread);
         _ = self.finished.await;
     }
 }

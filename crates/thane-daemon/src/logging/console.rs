@@ -79,6 +79,15 @@ impl Console {
         Self::start(io::stdout())
     }
 
+    /// Creates a console that discards its lines, and needs no thread.
+    #[cfg(feature = "testing")]
+    pub(crate) fn discarding() -> Self {
+        Self {
+            queue: channel().0,
+            lines: Arc::default(),
+        }
+    }
+
     /// Creates a console that writes to `out`.
     pub(super) fn start(mut out: impl Write + Send + 'static) -> io::Result<Self> {
         let (queue, jobs) = channel();

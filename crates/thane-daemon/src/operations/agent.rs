@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use thane::access::Authorizer;
+use thane::blocking::spawn_blocking;
 use thane::sync::lock;
 use thane::{
     CollectExt, Error, ErrorCode, LeaveError, Network, Node, Replay, SetTagsError, Tags,
@@ -21,7 +22,6 @@ use thane_http::admission::Admission;
 use thane_services::Registry;
 use thane_wire::rpc;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::spawn_blocking;
 use tracing::{error, info, warn};
 
 pub(crate) use self::operations::{

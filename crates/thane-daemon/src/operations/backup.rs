@@ -13,12 +13,12 @@ mod topics;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane::blocking::spawn_blocking;
 use thane::consistent::ConsistentKv;
 use thane::kv::Kv;
 use thane::topics::authority::{Reply, Request};
 use thane::{Error, ErrorKind, Node};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::restore::{Restore, Upload};

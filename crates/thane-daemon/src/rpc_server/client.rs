@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::Error;
-use thane_http::Socket;
+use thane_http::AnySocket;
 use thane_http::admission::{FREE_BYTES, Intake};
 use thane_wire::DecodeError;
 use thane_wire::rpc::{Request, RequestDecoder, RpcCommand as _, TakeLock};
@@ -32,7 +32,7 @@ const HANG_UP_GRACE: Duration = Duration::from_millis(250);
 
 /// Serves a connection until either side closes it.
 pub(super) async fn serve(
-    mut socket: Socket,
+    mut socket: AnySocket,
     peer: SocketAddr,
     shared: Arc<Shared>,
     activity: &Activity,

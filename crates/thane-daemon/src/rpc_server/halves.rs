@@ -1,8 +1,10 @@
-//! The two directions of a client's connection, over TCP or a Unix socket.
+//! The two directions of a client's connection, over TCP, a Unix socket or a test network.
 
 use std::io;
 
-use thane_http::Socket;
+#[cfg(feature = "testing")]
+use thane::testing::Stream;
+use thane_http::{AnySocket, Socket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp;
 #[cfg(unix)]
@@ -12,25 +14,31 @@ pub(super) enum ReadHalf<'a> {
     Tcp(tcp::ReadHalf<'a>),
     #[cfg(unix)]
     Unix(unix::ReadHalf<'a>),
+    #[cfg(feature = "testing")]
+    Simulated(&'a Stream),
 }
 
 pub(super) enum WriteHalf<'a> {
     Tcp(tcp::WriteHalf<'a>),
     #[cfg(unix)]
     Unix(unix::WriteHalf<'a>),
+    #[cfg(feature = "testing")]
+    Simulated(&'a Stream),
 }
 
-pub(super) fn split(socket: &mut Socket) -> (ReadHalf<'_>, WriteHalf<'_>) {
+pub(super) fn split(socket: &mut AnySocket) -> (ReadHalf<'_>, WriteHalf<'_>) {
     match socket {
-        Socket::Tcp(stream) => {
+        AnySocket::Real(Socket::Tcp(stream)) => {
             let (read, write) = stream.split();
             (ReadHalf::Tcp(read), WriteHalf::Tcp(write))
         }
         #[cfg(unix)]
-        Socket::Unix(stream) => {
+        AnySocket::Real(Socket::Unix(stream)) => {
             let (read, write) = stream.split();
             (ReadHalf::Unix(read), WriteHalf::Unix(write))
         }
+        #[cfg(feature = "testing")]
+        AnySocket::Simulated(stream) => (ReadHalf::Simulated(stream), WriteHalf::Simulated(stream)),
     }
 }
 
@@ -40,6 +48,8 @@ impl ReadHalf<'_> {
             Self::Tcp(half) => half.read(buffer).await,
             #[cfg(unix)]
             Self::Unix(half) => half.read(buffer).await,
+            #[cfg(feature = "testing")]
+            Self::Simulated(stream) => stream.read_shared(buffer).await,
         }
     }
 
@@ -55,6 +65,8 @@ impl ReadHalf<'_> {
                     || socket2::SockRef::from(stream).peek(&mut [std::mem::MaybeUninit::uninit()]);
                 stream.async_io(tokio::io::Interest::READABLE, peek).await
             }
+            #[cfg(feature = "testing")]
+            Self::Simulated(stream) => stream.peek(&mut [0]).await,
         };
         peeked.is_ok_and(|bytes| bytes > 0)
     }
@@ -66,6 +78,8 @@ impl WriteHalf<'_> {
             Self::Tcp(half) => half.try_write(bytes),
             #[cfg(unix)]
             Self::Unix(half) => half.try_write(bytes),
+            #[cfg(feature = "testing")]
+            Self::Simulated(stream) => stream.try_write(bytes),
         }
     }
 
@@ -74,6 +88,11 @@ impl WriteHalf<'_> {
             Self::Tcp(half) => half.writable().await,
             #[cfg(unix)]
             Self::Unix(half) => half.writable().await,
+            #[cfg(feature = "testing")]
+            Self::Simulated(stream) => {
+                stream.writable().await;
+                Ok(())
+            }
         }
     }
 
@@ -82,6 +101,11 @@ impl WriteHalf<'_> {
             Self::Tcp(half) => half.shutdown().await,
             #[cfg(unix)]
             Self::Unix(half) => half.shutdown().await,
+            #[cfg(feature = "testing")]
+            Self::Simulated(stream) => {
+                stream.shut_down();
+                Ok(())
+            }
         }
     }
 }

@@ -17,9 +17,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 
+use super::any_socket::AnySocket;
 use super::exchange::{Exchange, Phase, Silence};
 use super::framing::Framing;
-use super::socket::Socket;
 use super::stall_budget::StallBudget;
 
 /// Maximum time that a client may leave a response unread.
@@ -34,17 +34,17 @@ const RESET_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A connection, with or without TLS.
 pub(super) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {
-    fn socket(&self) -> &Socket;
+    fn socket(&self) -> &AnySocket;
 }
 
-impl Transport for Socket {
-    fn socket(&self) -> &Socket {
+impl Transport for AnySocket {
+    fn socket(&self) -> &AnySocket {
         self
     }
 }
 
-impl Transport for TlsStream<Socket> {
-    fn socket(&self) -> &Socket {
+impl Transport for TlsStream<AnySocket> {
+    fn socket(&self) -> &AnySocket {
         self.get_ref().0
     }
 }

@@ -13,13 +13,13 @@ use std::{fs, io};
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use thane::CollectExt;
+use thane::blocking::spawn_blocking;
 use thane::consistent::Pair;
 use thane::kv::Entry;
 use thane::sync::lock;
 use thane_api::documents::store;
 use thane_wire::gossip::digest;
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 

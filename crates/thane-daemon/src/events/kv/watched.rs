@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::access::Principal;
+use thane::blocking::spawn_blocking;
 use thane::consistent::Scope;
 use thane::kv::{Entry, Kv, KvEvent, Watch};
 use thane::{CollectExt, Node};
@@ -19,7 +20,7 @@ use thane_api::documents::store::value;
 use thane_api::key_space::KeySpace;
 use thane_wire::rpc::KeyValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 use tracing::warn;
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use thane::blocking::spawn_blocking;
 use thane::kv::{Entry, Value};
 use thane_api::doctor::diagnosis::HiddenKeys;
 use thane_api::doctor::hidden_keys::{COUNT_MAX, FILE, describe};
 use thane_api::key_space::{KeySpace, is_internal};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane::blocking::spawn_blocking;
 use thane::consistent::ConsistentStore;
 use thane_api::backup::{Backup, Manifest};
-use tokio::task::spawn_blocking;
 use tracing::{error, warn};
 
 use crate::operations::Agent;

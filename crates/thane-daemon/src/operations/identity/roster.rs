@@ -15,11 +15,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thane::access::Snapshot;
+use thane::blocking::spawn_blocking;
 use thane::identity::{Admitted, IdentityReport, Standing};
 use thane::sync::lock;
 use thane::{CollectExt, Node, Status};
 use thane_term::local_time::unix_ms;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 
