@@ -1,4 +1,4 @@
-//! The code that `xtask` and `xtask-lab` share: option parsing, child processes, and installing
+//! The code that the development tasks share: option parsing, child processes, and installing
 //! third-party software.
 
 #![allow(
@@ -8,7 +8,7 @@
 #![allow(
     clippy::missing_errors_doc,
     clippy::missing_panics_doc,
-    reason = "the only callers are two binaries, which print every error and exit"
+    reason = "the only callers are three binaries, which print every error and exit"
 )]
 
 pub mod arguments;

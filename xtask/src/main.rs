@@ -1,8 +1,8 @@
 //! Development tasks: `cargo xtask TASK`.
 //!
 //! This binary compiles in seconds, so that the first checks of `cargo xtask test` do not wait for
-//! a build. The tasks that link against Thane are in the package `xtask-lab`, which is built when
-//! one of them is requested.
+//! a build. The tasks that link against Thane are in the packages `xtask-lab` and `xtask-simulate`,
+//! which are built when one of their tasks is requested.
 
 #![allow(
     clippy::print_stdout,
@@ -38,7 +38,8 @@ Usage: cargo xtask TASK [OPTIONS]
            the real Serf. Installs the Debian package `serf` if it is missing. With filters, runs only the tests and checks whose
            names contain one of them, such as `thane-core/node::probing` or `clippy`.
              --all               run everything that CI runs: adds clippy, rustdoc, the long tests, third-party clients, the
-                                 browser, `packages`, containers and a short `chaos order`, and installs what they need
+                                 browser, `packages`, containers, and short runs of `chaos order` and `simulate`, and installs what
+                                 they need
              --without-peers     skip the tests against Serf, and pass without them
              --jobs N            maximum number of real-time tests that run concurrently (3 per core; 2 with --all)
              --list              print each test with the tier that runs it, and run nothing
@@ -238,6 +239,29 @@ Usage: cargo xtask TASK [OPTIONS]
              --clients DIR       directory with the Python and Go clients (clients)
              --program PATH      use this binary instead of the release build
 
+  simulate sweep
+           Runs five real agents from `thane init` in virtual time, under overlapping faults, overload and an operator's commands,
+           with the clients and checks of `chaos order`. Stops at the first seed that fails. Requires Linux.
+             --seeds N           number of seeds (200)
+             --minutes N         start new seeds for this long, instead of counting them
+             --from N            the first seed (0)
+             --twice             run each seed in two processes, and fail if the runs differ
+             --keep-going        continue after a failure
+             --jobs N            number of seeds that run concurrently (one per core)
+
+  simulate seed N
+           Repeats one seed, prints its faults and commands, and writes the agents' log and the clients' history to target/simulate.
+
+  simulate budgets [PART...]
+           Measures the costs of members and voters in virtual time, and compares them with xtask/simulate/budgets.txt. A part is
+           a cluster size (25, 50 or 100) or the name of a scenario. Runs all parts unless some are named.
+             --bless             record the measured values
+             --jobs N            number of parts that run concurrently (one per core)
+
+  simulate measure PART
+           Measures one part, and writes the agents' log to target/simulate.
+             --seed N            use another seed, to see how much a value varies (0)
+
   soak     Runs three voters and a worker with identities, ACLs, locks and backups, while short-lived members with new names
            join, write, and leave or are killed. Prints the slope of memory, disk, idle traffic, table sizes and the cost of a
            join. Fails if an acknowledged write is lost, a backup fails, or more than 5% of the requests of one kind fail.
@@ -281,6 +305,7 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         "fuzz" => fuzz::run(arguments),
         "story" => story::run(arguments),
         "swarm" | "memory" | "bench" | "chaos" | "soak" | "calibrate" => exec_lab(),
+        "simulate" => exec_simulate(),
         "help" | "-h" | "--help" => {
             print!("{HELP}");
             Ok(Outcome::Held)
@@ -302,4 +327,12 @@ fn exec_lab() -> Result<Outcome> {
     lab.args(hot.map(|name| format!("--config=profile.dev.package.{name}.opt-level=2")));
     lab.arg("--").args(env::args_os().skip(1));
     Err(lab.exec()).context("cannot start cargo")
+}
+
+/// Replaces this process with `xtask-simulate`, in which the agents are optimized too.
+fn exec_simulate() -> Result<Outcome> {
+    let mut simulate = process::cargo();
+    simulate.args(["run", "--package=xtask-simulate", "--profile=simulation"]);
+    simulate.arg("--").args(env::args_os().skip(2));
+    Err(simulate.exec()).context("cannot start cargo")
 }

@@ -60,6 +60,14 @@ const SMALL_LIBRARY: &str = "small library with serf";
 const CONTAINERS: &str = "containers";
 const PACKAGES: &str = "packages";
 const CHAOS: &str = "chaos order";
+/// The arguments of each run of `xtask-simulate`, by name. They use the debug build, so they are short.
+const SIMULATIONS: [(&str, &str); 2] = [
+    ("simulate sweep", "sweep --from 4 --seeds 1 --twice"),
+    (
+        "simulate budgets",
+        "budgets --jobs 1 25 idle-device store-write unused-keys slow-load download",
+    ),
+];
 
 #[derive(Debug)]
 struct Options {
@@ -184,7 +192,7 @@ fn build_and_test(options: &Options, runner: &Runner) {
         if options.tier == Tier::Quick {
             let checks = CARGO_CHECKS.map(|(name, _)| name).join(", ");
             runner.note([format!(
-                "Also deferred to `{}`: {checks}, {CONTAINERS}, {PACKAGES}, {CHAOS}",
+                "Also deferred to `{}`: {checks}, {CONTAINERS}, {PACKAGES}, {CHAOS}, simulate",
                 Tier::All.command()
             )]);
         }
@@ -196,6 +204,8 @@ fn build_and_test(options: &Options, runner: &Runner) {
             thread::scope(|scope| {
                 scope.spawn(|| runner.run_all(jobs(Lane::Deterministic), options.cores));
                 let chaos = chaos_job(options, runner);
+                let simulations = simulation_jobs(options, runner);
+                scope.spawn(|| runner.run_all(simulations, 1));
                 scope.spawn(|| {
                     runner.run_all(jobs(Lane::RealTime), options.jobs);
                     installer.join().expect("the installer does not panic");
@@ -255,23 +265,44 @@ fn chaos_job(options: &Options, runner: &Runner) -> Option<Job> {
     if options.tier == Tier::Quick || !options.selects(CHAOS) {
         return None;
     }
-    // `cargo xtask chaos` would build optimized dependencies. Selecting the workspace reuses those
-    // of the tests.
-    let mut build = cargo_job(
-        "build of xtask-lab",
-        Kind::Check,
-        "build --workspace --bin xtask-lab",
-    );
-    build.command.args(options.tier.build_arguments());
-    let build = runner.run(build);
-    let mut command = Command::new(target_folder().join("debug/xtask-lab"));
+    let mut command = Command::new(build_tool("xtask-lab", options, runner)?);
     command
         .args(["chaos", "order", "--short", "--program"])
         .arg(story::built_by_tests());
-    (build.verdict == Verdict::Passed).then(|| Job {
+    Some(Job {
         may_retry: true,
         ..Job::new(CHAOS, Kind::Check, command)
     })
+}
+
+/// Builds `xtask-simulate`, and returns its jobs.
+fn simulation_jobs(options: &Options, runner: &Runner) -> Vec<Job> {
+    let selected = SIMULATIONS.iter().filter(|(name, _)| options.selects(name));
+    if options.tier == Tier::Quick || selected.clone().count() == 0 {
+        return Vec::new();
+    }
+    let Some(program) = build_tool("xtask-simulate", options, runner) else {
+        return Vec::new();
+    };
+    let job = |(name, arguments): &(&str, &str)| {
+        let mut command = Command::new(&program);
+        command.args(arguments.split(' '));
+        Job {
+            is_background: true,
+            ..Job::new(name, Kind::Check, command)
+        }
+    };
+    selected.map(job).collect()
+}
+
+/// Builds one of the tasks' binaries, and returns its path. Its own task would build optimized
+/// dependencies, whereas selecting the workspace reuses those of the tests.
+fn build_tool(name: &str, options: &Options, runner: &Runner) -> Option<PathBuf> {
+    let arguments = format!("build --workspace --bin {name}");
+    let mut build = cargo_job(&format!("build of {name}"), Kind::Check, &arguments);
+    build.command.args(options.tier.build_arguments());
+    let has_passed = runner.run(build).verdict == Verdict::Passed;
+    has_passed.then(|| target_folder().join("debug").join(name))
 }
 
 /// The jobs that need third-party software: the container scenario, the Python and Go packages, and

@@ -1,5 +1,6 @@
 //! `cargo xtask tidy`: automates the tedious parts of code review.
 
+mod checkers;
 mod crates;
 mod features;
 mod links;
@@ -72,6 +73,7 @@ pub(crate) fn check() -> Result<Vec<String>> {
     complaints.extend(links::check(&sources));
     complaints.extend(modules::check(&sources));
     complaints.extend(pages::check(&sources));
+    complaints.extend(checkers::check(&sources));
     Ok(complaints)
 }
 

@@ -18,6 +18,7 @@ use std::{
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
+pub(crate) use xtask_workload::name;
 
 /// Maximum number of agents whose addresses differ only in the last byte.
 const AGENTS_MAX: usize = 250;
@@ -477,11 +478,6 @@ impl Herd {
 /// addresses.
 fn own_byte() -> u8 {
     1 + (process::id() % 254) as u8
-}
-
-/// The name of the agent with this number.
-pub(crate) fn name(agent: usize) -> String {
-    format!("agent-{agent:03}")
 }
 
 /// The name of an agent's network namespace in [`Place::Hosts`].

@@ -99,6 +99,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "thane",
             "thane-agent",
             "thane-core",
+            "thane-daemon",
             "thane-dns",
             "thane-http",
             "thane-order",
@@ -132,12 +133,35 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "thane-sim",
             "thane-wire",
             "xtask",
+            "xtask-workload",
         ],
     ),
+    ("xtask-workload", &["thane-sim", "thane-wire", "xtask"]),
+    // The only crate that may depend on `xtask-determinism`, which makes keys predictable.
+    (
+        "xtask-simulate",
+        &[
+            "thane",
+            "thane-cli",
+            "thane-daemon",
+            "thane-sim",
+            "thane-term",
+            "thane-tools",
+            "thane-wire",
+            "xtask",
+            "xtask-determinism",
+            "xtask-workload",
+        ],
+    ),
+    ("xtask-determinism", &[]),
+    (AGENT_FEATURES, &["thane-daemon"]),
 ];
 
 /// The crate that unifies the features of dependencies.
 pub(super) const FEATURES: &str = "thane-features";
+
+/// The crate that does the same for the agent's crates.
+pub(super) const AGENT_FEATURES: &str = "xtask-agent-features";
 
 /// The crate with the helpers that tests share.
 const TEST_SUPPORT: &str = "thane-test-support";

@@ -3,7 +3,7 @@
 
 use super::{
     Source,
-    crates::{self, FEATURES},
+    crates::{self, AGENT_FEATURES, FEATURES},
 };
 use crate::process::{cargo, output_of};
 use anyhow::Result;
@@ -49,7 +49,7 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<String>> {
     // The benchmarks have no tests, and the embedder must not get other features.
     for package in packages
         .into_iter()
-        .filter(|name| ![FEATURES, "thane-bench", "xtask-embedder"].contains(name))
+        .filter(|name| ![FEATURES, AGENT_FEATURES, "thane-bench", "xtask-embedder"].contains(name))
     {
         if edges
             .iter()

@@ -1,37 +1,19 @@
 //! `cargo xtask chaos order`: a black-box test of locks, consistent keys and total order.
 //!
-//! Each agent runs in its own network namespace ([`cluster`]). Clients at every agent record their
-//! requests and responses ([`workload`], [`history`]) while one fault after another is injected and
-//! repaired ([`faults`], [`lines`], [`recovery`]). The [`checks`] are pure functions of that
-//! history. Before the first fault, each check has to catch a bug that is [`planted`] in the clients.
+//! Each agent runs in its own network namespace ([`cluster`]). The clients of [`xtask_workload`] run
+//! at every agent, while one fault after another is injected and repaired ([`faults`], [`lines`],
+//! [`recovery`]). Before the first fault, each check has to catch a bug that is [`planted`] in the
+//! clients.
 
-mod checks;
-mod client;
 mod cluster;
-mod courier;
 mod faults;
-mod flood;
-mod history;
-mod holders;
-mod jobs;
-mod ledger;
 mod lines;
-mod planted;
 mod preload;
 mod recovery;
-mod sessions;
-mod sockets;
-mod workload;
-mod writers;
 
 use self::{
-    checks::Check,
     cluster::{AGENTS, Cluster},
     faults::{Fault, Kind, Role},
-    history::History,
-    holders::Programs,
-    ledger::Ledger,
-    workload::{Setup, Workload},
 };
 use super::{VOTERS, runtime};
 use crate::{Outcome, arguments::Arguments, herd::name, namespaces, process::target_folder};
@@ -43,9 +25,14 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 use thane_sim::SimRng;
-
-/// Maximum number of violations that are printed for one check. A single bug tends to cause many.
-const PRINTED_MAX: usize = 8;
+use xtask_workload::{
+    checks::{self, Check, report},
+    history::History,
+    holders::Programs,
+    ledger::Ledger,
+    planted,
+    workload::{Processes, Setup, Workload},
+};
 
 #[derive(Debug)]
 struct Options {
@@ -155,12 +142,13 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
     );
     let mut cluster = Cluster::start(program, logs, options.has_identities).await?;
     let setup = Setup {
-        program: program.to_owned(),
-        holders: Programs::find(program, &options.clients, logs),
-        processes: cluster.processes.clone(),
-        directory: cluster.scratch_directory(),
-        log: logs.join(cluster::JOBS_LOG),
-        agents: (0..AGENTS).collect(),
+        processes: Some(Processes {
+            programs: Programs::find(program, &options.clients, logs),
+            directory: cluster.scratch_directory(),
+            log: logs.join(cluster::JOBS_LOG),
+        }),
+        agents: cluster.agents.clone(),
+        prefix: "chaos".to_owned(),
         patience: *patience,
         pause: options.pause,
         round_pause: options.round_pause,
@@ -172,7 +160,7 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
     let all_caught = planted::prove_checks(&setup).await?;
 
     println!("==> faults");
-    let ledger = Ledger::start(2 * options.pause).await?;
+    let ledger = Ledger::start(&cluster.agents, 2 * options.pause).await?;
     let workload = Workload::start(setup).await?;
     let mut fired: BTreeMap<_, _> = options.plan.iter().map(|(kind, _)| (*kind, 0)).collect();
     let completed = inject_all(&mut cluster, &workload, options, &mut fired).await;
@@ -262,7 +250,9 @@ async fn inject(
         .observe(format!("during {fault}"), &served, served_jobs, hold)
         .await;
     if let Some(holders) = &holders {
-        holders.put_to_test(fault.healthy(), began).await?;
+        holders
+            .put_to_test(&cluster.agents[fault.healthy()], began)
+            .await?;
         workload.wait_for_renewal(fault.target).await;
     }
     if fault.kind == Kind::Overload {
@@ -325,23 +315,4 @@ fn report_checks(history: &History, options: &Options) -> bool {
         );
     }
     held
-}
-
-/// Prints the result of one check, and returns whether it passed.
-fn report(claim: &str, violations: &[String]) -> bool {
-    println!(
-        "    {:<7} {claim}",
-        if violations.is_empty() {
-            "ok"
-        } else {
-            "FAILED"
-        }
-    );
-    for violation in violations.iter().take(PRINTED_MAX) {
-        println!("              {violation}");
-    }
-    if violations.len() > PRINTED_MAX {
-        println!("              and {} more", violations.len() - PRINTED_MAX);
-    }
-    violations.is_empty()
 }

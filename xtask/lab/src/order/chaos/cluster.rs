@@ -1,30 +1,31 @@
 //! The agents under test, each with its own network namespace and a small disk, and the current set
 //! of voters.
 
-use super::client::TIMEOUT;
 use super::preload::{self, Control};
 use crate::{
     chaos::network::{self, PLACE},
     herd::{Extra, Herd, name},
     identities::Operator,
-    order::{Folders, Link, VOTERS, leader_among, retry},
+    order::{Folders, TOKEN, VOTERS, retry},
     process::succeeds_quietly,
 };
 use anyhow::{Context as _, Result, ensure};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     process::Command,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
-use thane_sim::SimRng;
-use thane_wire::rpc::{ChangeOrder, ConsistentEdit, OrderVoter, WriteConsistentKeys};
+use thane_wire::rpc::ChangeOrder;
 use tokio::time::{sleep, timeout};
+use xtask_workload::{
+    agents::{Agent, Deployment, Dialing, dial_tcp},
+    flood::write_ballast,
+    voters::{leader_among, status},
+};
 
 pub(super) const AGENTS: usize = VOTERS + 3;
 /// The number of agents that have a data directory, and can therefore become voters. The last agent
@@ -33,10 +34,8 @@ pub(super) const DISKS: usize = AGENTS - 1;
 /// The file, next to the agents' logs, with the messages of `thane lock` and the other holders.
 pub(super) const JOBS_LOG: &str = "jobs";
 
-/// A restarted agent has to load this many large keys over a slow link. That takes about a second,
-/// during which its clients read.
-const BALLAST_KEYS: usize = 4;
-const BALLAST_BYTES: usize = 500_000;
+/// A restarted agent has to load the ballast over a slow link. That takes about a second, during
+/// which its clients read.
 const SLOW_LINK_MEGABITS: u32 = 16;
 
 /// A voter uses about 70 MB, and twice that while it has set a replaced log aside.
@@ -46,16 +45,30 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Maximum time that an agent may take to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The ID of each agent's latest process. Clones share the table.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Processes(Arc<Mutex<BTreeMap<usize, u32>>>);
+/// The ID of each agent's latest process.
+#[derive(Debug, Default)]
+struct Processes(Mutex<BTreeMap<usize, u32>>);
 
-impl Processes {
-    pub(super) fn of(&self, agent: usize) -> Option<u32> {
+impl Deployment for Processes {
+    fn dial(&self, agent: usize, port: u16) -> Dialing<'_> {
+        Box::pin(dial_tcp((PLACE.ip(agent), port).into()))
+    }
+
+    fn token(&self) -> &str {
+        TOKEN
+    }
+
+    fn process(&self, agent: usize) -> Option<u32> {
         let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         table.get(&agent).copied()
     }
 
+    fn ip(&self, agent: usize) -> Option<Ipv4Addr> {
+        Some(PLACE.ip(agent))
+    }
+}
+
+impl Processes {
     fn update(&self, herd: &Herd) {
         let running = (0..AGENTS).filter_map(|agent| Some((agent, herd.pid(agent)?)));
         let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -66,7 +79,8 @@ impl Processes {
 #[derive(Debug)]
 pub(super) struct Cluster {
     pub(super) herd: Herd,
-    pub(super) processes: Processes,
+    pub(super) agents: Vec<Agent>,
+    processes: Arc<Processes>,
     program: PathBuf,
     logs: PathBuf,
     folders: Folders,
@@ -106,10 +120,11 @@ impl Cluster {
         let mut herd =
             Herd::start_with(&[program.as_path(); AGENTS], PLACE, Some(logs), Some(flags))?;
         herd.wait_for_all(PATIENCE)?;
-        let processes = Processes::default();
+        let processes = Arc::new(Processes::default());
         processes.update(&herd);
         let mut cluster = Self {
             herd,
+            agents: Agent::all(&processes, AGENTS),
             processes,
             program,
             logs: logs.to_owned(),
@@ -120,7 +135,7 @@ impl Cluster {
             has_identities,
         };
         cluster.settle().await?;
-        retry(|| Self::write_ballast(0, "ballast")).await?;
+        retry(|| write_ballast(&cluster.agents[0], "ballast")).await?;
         Ok(cluster)
     }
 
@@ -227,37 +242,12 @@ impl Cluster {
         (0..AGENTS).map(count).sum()
     }
 
-    /// Writes large keys with this prefix through this agent. Their values cannot be compressed.
-    pub(super) async fn write_ballast(agent: usize, prefix: &str) -> Result<()> {
-        let mut link = Link::to(PLACE.ip(agent)).await?;
-        let value = incompressible(BALLAST_BYTES);
-        for key in (0..BALLAST_KEYS).map(|key| format!("{prefix}/{key}")) {
-            let edit = ConsistentEdit {
-                key,
-                action: "put".to_owned(),
-                value: value.clone(),
-                ..Default::default()
-            };
-            link.call(&WriteConsistentKeys { edits: vec![edit] })
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// The state of the voters, according to one agent.
-    pub(super) async fn status(agent: usize) -> Result<Vec<OrderVoter>> {
-        timeout(2 * TIMEOUT, async {
-            Link::to(PLACE.ip(agent)).await?.voters().await
-        })
-        .await?
-    }
-
     /// Waits until all voters have caught up, so that the cluster can tolerate the next fault.
     /// Fails if an agent has crashed.
     pub(super) async fn settle(&mut self) -> Result<()> {
         let voters = &self.voters;
         let leader = retry(|| async {
-            let status = Self::status(voters[0]).await?;
+            let status = status(&self.agents[voters[0]]).await?;
             leader_among(&status, voters)
                 .with_context(|| format!("the voters have not recovered: {status:?}"))
         })
@@ -294,23 +284,12 @@ impl Cluster {
         };
         self.leader = retry(|| async {
             let response =
-                timeout(PATIENCE, Link::to(PLACE.ip(through)).await?.call(&request)).await;
-            let status = Self::status(voters[0]).await?;
+                timeout(PATIENCE, self.agents[through].link().await?.call(&request)).await;
+            let status = status(&self.agents[voters[0]]).await?;
             leader_among(&status, voters)
                 .with_context(|| format!("{request:?} returned {response:?}: {status:?}"))
         })
         .await?;
         Ok(())
     }
-}
-
-/// A value that cannot be compressed. It differs on every call, because an agent may skip a write
-/// that changes nothing.
-pub(super) fn incompressible(bytes: usize) -> Vec<u8> {
-    static CALLS: AtomicU64 = AtomicU64::new(0);
-
-    let mut rng = SimRng::new(0, "ballast", CALLS.fetch_add(1, Ordering::Relaxed));
-    (0..bytes / 8)
-        .flat_map(|_| rng.u64().to_le_bytes())
-        .collect()
 }

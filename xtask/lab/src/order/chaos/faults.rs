@@ -1,7 +1,7 @@
 //! The faults: how each is injected, how it is repaired, and what shows that it took effect.
 
 use super::cluster::{AGENTS, Cluster, DISKS};
-use super::{flood::Flood, lines, preload::Field, recovery};
+use super::{lines, preload::Field, recovery};
 use crate::{
     chaos::network::{self, PLACE},
     herd::name,
@@ -20,6 +20,10 @@ use std::{
 };
 use thane_sim::SimRng;
 use tokio::time::timeout;
+use xtask_workload::{
+    flood::{Flood, write_ballast},
+    voters::status,
+};
 
 /// An agent that does not complete a handshake in this time counts as unresponsive.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -287,9 +291,15 @@ impl Fault {
                 }
             }
             Kind::SlowLine => {
-                self.flood = Some(lines::slow_down(self.target, self.healthy()).await?);
+                self.flood = Some(
+                    lines::slow_down(
+                        &cluster.agents[self.target],
+                        &cluster.agents[self.healthy()],
+                    )
+                    .await?,
+                );
             }
-            Kind::Overload => self.flood = Some(lines::overload(self.target)?),
+            Kind::Overload => self.flood = Some(lines::overload(&cluster.agents[self.target])?),
             Kind::Recover => {
                 recovery::lose_majority(cluster, self.target, &self.other_voters).await?;
             }
@@ -335,7 +345,13 @@ impl Fault {
                 .is_err(),
             // The run fails unless the voters' status shows the new voter, or the deletions succeed.
             Kind::ReplaceVoter | Kind::DeleteLocks => true,
-            Kind::SlowLine => lines::is_lagging(self.target, self.healthy()).await?,
+            Kind::SlowLine => {
+                lines::is_lagging(
+                    &cluster.agents[self.target],
+                    &cluster.agents[self.healthy()],
+                )
+                .await?
+            }
             Kind::Overload => self.flood.as_ref().is_some_and(lines::is_overloaded),
             Kind::MistakenRecovery => self.is_refused,
         })
@@ -386,7 +402,7 @@ impl Fault {
         cluster.herd.signal(self.target, "STOP")?;
         succeeds_quietly(Command::new("cp").arg("-aT").args([&disk, &image]))?;
         cluster.herd.signal(self.target, "CONT")?;
-        retry(|| Cluster::write_ballast(self.target, "ballast")).await?;
+        retry(|| write_ballast(&cluster.agents[self.target], "ballast")).await?;
         cluster.settle().await?;
         cluster.herd.kill(self.target);
         cluster.wipe(self.target)?;
@@ -409,8 +425,8 @@ impl Fault {
         for round in 0..BALLAST_ROUNDS_MAX {
             // Overwriting the same keys would not make the voter's database grow.
             let prefix = format!("overflow/{round}");
-            retry(|| Cluster::write_ballast(healthy, &prefix)).await?;
-            let status = retry(|| Cluster::status(healthy)).await?;
+            retry(|| write_ballast(&cluster.agents[healthy], &prefix)).await?;
+            let status = retry(|| status(&cluster.agents[healthy])).await?;
             if status
                 .iter()
                 .any(|voter| voter.member == name(self.target) && voter.state == "rests")

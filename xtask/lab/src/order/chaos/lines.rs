@@ -1,15 +1,15 @@
 //! The faults in which an agent's line carries less than the clients write.
 
-use super::{
-    client::Client,
-    cluster::Cluster,
-    flood::{self, Flood, Load},
-    history::{Consistency, Entrance},
-};
 use crate::{chaos::network, order::retry};
 use anyhow::Result;
 use std::time::Duration;
 use tokio::time::sleep;
+use xtask_workload::{
+    agents::Agent,
+    client::Client,
+    flood::{self, Flood, Load, write_ballast},
+    history::{Consistency, Entrance},
+};
 
 const SLOW_LINE_MEGABITS: u32 = 1;
 /// About three times what the slow line carries, so that the replica falls further behind.
@@ -34,15 +34,15 @@ const ADMITTED_WAIT: Duration =
     Duration::from_millis((8 << 20) * 8 / 1000 / OVERLOADED_LINE_MEGABITS as u64);
 
 /// Makes the target receive less than the cluster writes through a healthy agent.
-pub(super) async fn slow_down(target: usize, healthy: usize) -> Result<Flood> {
-    network::limit_download(target, SLOW_LINE_MEGABITS)?;
+pub(super) async fn slow_down(target: &Agent, healthy: &Agent) -> Result<Flood> {
+    network::limit_download(target.number, SLOW_LINE_MEGABITS)?;
     // This alone puts the replica 16 s behind, which is more than a lease.
-    retry(|| Cluster::write_ballast(healthy, "ballast")).await?;
+    retry(|| write_ballast(healthy, "ballast")).await?;
     Ok(Flood::start(healthy, STEADY_LOAD))
 }
 
 /// Whether the target's replica is missing a write that a healthy agent has had for a while.
-pub(super) async fn is_lagging(target: usize, healthy: usize) -> Result<bool> {
+pub(super) async fn is_lagging(target: &Agent, healthy: &Agent) -> Result<bool> {
     let committed = retry(|| flooded_version(healthy)).await?;
     sleep(LAG_MIN).await;
     // A replica that is loading a snapshot does not respond.
@@ -50,15 +50,15 @@ pub(super) async fn is_lagging(target: usize, healthy: usize) -> Result<bool> {
     Ok(replicated < committed)
 }
 
-async fn flooded_version(agent: usize) -> Result<Option<u64>> {
+async fn flooded_version(agent: &Agent) -> Result<Option<u64>> {
     let mut client = Client::new(agent, Entrance::Rpc);
     let entry = client.read(flood::KEY, Consistency::Stale).await?;
     Ok(entry.map(|entry| entry.version))
 }
 
 /// Offers the target more writes than it admits, and more than it can send.
-pub(super) fn overload(target: usize) -> Result<Flood> {
-    network::limit_upload(target, OVERLOADED_LINE_MEGABITS)?;
+pub(super) fn overload(target: &Agent) -> Result<Flood> {
+    network::limit_upload(target.number, OVERLOADED_LINE_MEGABITS)?;
     Ok(Flood::start(target, OVERLOAD))
 }
 

@@ -1,23 +1,18 @@
 //! The faults that involve `thane voters recover`: one in which it is needed, and one in which it
 //! is a mistake.
 
-use super::{
-    client::{Client, create_everywhere},
-    cluster::{AGENTS, Cluster},
-    history::{Consistency, Entrance},
-};
-use crate::{
-    chaos::network::{self, PLACE},
-    herd::name,
-    order::{Link, retry},
-};
+use super::cluster::{AGENTS, Cluster};
+use crate::{chaos::network, herd::name, order::retry};
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
-use thane_wire::rpc::{Publish, Request};
 use tokio::time::sleep;
+use xtask_workload::{
+    agents::Agent,
+    client::{Client, create_everywhere},
+    history::{Consistency, Entrance},
+    voters::commit_in_every_group,
+};
 
-/// A totally ordered topic that no check reads.
-const BARRIER_TOPIC: &str = "barrier";
 /// The words with which an agent refuses a member of another Raft log.
 const REFUSAL: &str = "two clusters";
 /// Maximum time for the two sides to meet. The recovered voter tries to join every second.
@@ -39,28 +34,11 @@ pub(super) async fn lose_majority(
 ) -> Result<()> {
     cluster.herd.kill(lost[0]);
     cluster.wipe(lost[0])?;
-    retry(|| commit_in_every_group(survivor)).await?;
+    retry(|| commit_in_every_group(&cluster.agents[survivor])).await?;
     for &voter in lost {
         cluster.herd.kill(voter);
     }
     Ok(())
-}
-
-/// Keys and totally ordered topics are in separate Raft groups.
-async fn commit_in_every_group(agent: usize) -> Result<()> {
-    let mut link = Link::to(PLACE.ip(agent)).await?;
-    let create = Request::CreateTopic {
-        name: BARRIER_TOPIC.to_owned(),
-        settings: [("order".to_owned(), "total".to_owned())].into(),
-    };
-    link.ask(&create).await?;
-    let publish = Publish {
-        topic: BARRIER_TOPIC.to_owned(),
-        messages: vec![b"barrier".to_vec()],
-        key: Vec::new(),
-    };
-    link.ask(&Request::Publish(publish)).await?;
-    Cluster::write_ballast(agent, "ballast").await
 }
 
 /// Follows the manual's procedure for a lost majority. A lost voter that still has its old log must
@@ -98,6 +76,10 @@ pub(super) async fn recover_by_mistake(
     network::drop_incoming(target, &others)?;
     cluster.remove_voter(target).await?;
     let newer_key = format!("removed/{}", cluster.herd.pid(target).unwrap_or_default());
+    let others: Vec<_> = others
+        .iter()
+        .map(|it| cluster.agents[*it].clone())
+        .collect();
     create_everywhere(&newer_key, &others).await?;
 
     // The target is about to become a separate cluster, whose responses must not enter the history.
@@ -141,15 +123,15 @@ async fn wait_for_refusal(cluster: &Cluster, earlier_refusals: usize) -> Result<
     Ok(false)
 }
 
-async fn ensure_kept(key: &str, agents: &[usize], stopped: usize) -> Result<()> {
-    for &agent in agents {
+async fn ensure_kept(key: &str, agents: &[Agent], stopped: usize) -> Result<()> {
+    for agent in agents {
         let mut client = Client::new(agent, Entrance::Rpc);
         let read = client.read(key, Consistency::Stale).await;
         ensure!(
             !matches!(read, Ok(None)),
             "while {} was down, {} lost a write that was made after the removal",
             name(stopped),
-            name(agent)
+            name(agent.number)
         );
     }
     Ok(())

@@ -1,0 +1,138 @@
+//! The sweep: one seed after another, each with five agents, overlapping faults and an operator.
+
+mod faults;
+mod procedures;
+mod restore;
+mod revoke;
+mod run;
+
+use self::run::Report;
+use crate::{child, world};
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering},
+    time::{Duration, Instant},
+};
+use xtask::{Outcome, arguments::Arguments, process::target_folder};
+
+/// Maximum number of violations that are printed for a seed. A single bug tends to cause many.
+const PRINTED_MAX: usize = 4;
+
+pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
+    let first: u64 = arguments.value("--from", 0)?;
+    let minutes: u64 = arguments.value("--minutes", 0)?;
+    let count = arguments.value("--seeds", if minutes > 0 { usize::MAX } else { 200 })?;
+    let jobs = arguments.value("--jobs", child::cores())?;
+    let repeats = arguments.flag("--twice");
+    let keeps_going = arguments.flag("--keep-going");
+    arguments.finish()?;
+
+    let began = Instant::now();
+    let has_failed = AtomicBool::new(false);
+    let is_in_time = || minutes == 0 || began.elapsed() < Duration::from_secs(60 * minutes);
+    let seeds = (first..)
+        .take(count)
+        .take_while(|_| is_in_time() && (keeps_going || !has_failed.load(Ordering::Relaxed)));
+    let mut totals = Totals::default();
+    let work = |seed: &u64| run_in_child(*seed, repeats);
+    child::for_each(seeds, jobs, work, |seed, result| {
+        let violations = match result {
+            Ok(result) => totals.add(&result),
+            Err(error) => vec![format!("{error:#}")],
+        };
+        if !violations.is_empty() {
+            has_failed.store(true, Ordering::Relaxed);
+            println!("FAILED  seed {seed}; repeat it with: cargo xtask simulate seed {seed}");
+            for violation in violations.iter().take(PRINTED_MAX) {
+                println!("          {violation}");
+            }
+        }
+    });
+    totals.print();
+    Ok(Outcome::held_if(!has_failed.into_inner()))
+}
+
+fn run_in_child(seed: u64, repeats: bool) -> Result<Value> {
+    let run = || child::run(&["seed", &seed.to_string()]);
+    let result = run()?;
+    anyhow::ensure!(
+        !repeats || run()?["digest"] == result["digest"],
+        "a second run of this seed went differently; something bypasses virtual time or the seed"
+    );
+    Ok(result)
+}
+
+#[derive(Debug, Default)]
+struct Totals {
+    seeds: u64,
+    virtual_seconds: f64,
+    cpu_seconds: f64,
+    counts: BTreeMap<String, u64>,
+}
+
+impl Totals {
+    /// Returns the run's violations.
+    fn add(&mut self, result: &Value) -> Vec<String> {
+        self.seeds += 1;
+        self.virtual_seconds += result["virtual_seconds"].as_f64().unwrap_or_default();
+        self.cpu_seconds += result["cpu_seconds"].as_f64().unwrap_or_default();
+        for (name, count) in result["counts"].as_object().into_iter().flatten() {
+            *self.counts.entry(name.clone()).or_default() += count.as_u64().unwrap_or_default();
+        }
+        serde_json::from_value(result["violations"].clone()).unwrap_or_default()
+    }
+
+    fn print(&self) {
+        let minutes = self.virtual_seconds / 60.0;
+        println!(
+            "==> {} seeds, {minutes:.0} virtual minutes, {:.1} CPU seconds for each minute",
+            self.seeds,
+            self.cpu_seconds / minutes
+        );
+        for (name, count) in &self.counts {
+            println!("    {count:>9}  {name}");
+        }
+    }
+}
+
+/// Runs one seed in this process.
+pub(crate) fn run_one(mut arguments: Arguments) -> Result<Outcome> {
+    let is_child = arguments.flag(child::JSON);
+    let seed: u64 = arguments.word().context("name a seed")?.parse()?;
+    arguments.finish()?;
+    let directory = target_folder().join("simulate");
+    let log = directory.join(format!("seed-{seed}.log"));
+
+    let wanted_log = (!is_child).then(|| log.clone());
+    let report = world::run(seed, wanted_log, async move |world| {
+        run::seed(world, seed).await
+    })?;
+    let Report {
+        story,
+        history,
+        violations,
+        counts,
+        digest,
+        elapsed,
+    } = report;
+    if is_child {
+        let result = json!({
+            "violations": violations,
+            "counts": counts,
+            "digest": digest,
+            "virtual_seconds": elapsed.as_secs_f64(),
+            "cpu_seconds": child::cpu_time().unwrap_or_default().as_secs_f64(),
+        });
+        println!("{result}");
+    } else {
+        let history_file = log.with_extension("history");
+        std::fs::write(&history_file, history)?;
+        println!("{}", story.join("\n"));
+        println!("==> the agents' log is {}", log.display());
+        println!("==> the clients' history is {}", history_file.display());
+        xtask_workload::checks::report(&format!("seed {seed}, run {digest:016x}"), &violations);
+    }
+    Ok(Outcome::held_if(violations.is_empty()))
+}

@@ -1,0 +1,321 @@
+//! The faults. Two independent series of them run at once, so that they overlap.
+
+use super::run::{AGENTS, Run};
+use crate::cluster::Stop;
+use anyhow::Result;
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
+use thane::testing::Line;
+use thane_sim::SimRng;
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
+use xtask_workload::{
+    flood::{Flood, Load, write_ballast},
+    name,
+    workload::Workload,
+};
+
+/// No new fault begins after this time, even if the operator has not finished. Some procedures need
+/// a calm cluster for a few seconds.
+const FAULTS_MAX: Duration = Duration::from_secs(100);
+const CALM_MAX: Duration = Duration::from_secs(10);
+/// The range of a fault's duration: from less than an election to more than a lease.
+const HOLD_MIN: Duration = Duration::from_millis(200);
+const HOLD_MAX: Duration = Duration::from_secs(18);
+
+/// The slow lines carry a third to two thirds of this.
+const STEADY_LOAD: Load = Load {
+    writers: 1,
+    value_bytes: 50_000,
+    pause: Duration::from_millis(250),
+};
+/// One and a half times the 8 MiB that an agent admits.
+const OVERLOAD: Load = Load {
+    writers: 24,
+    value_bytes: 500_000,
+    pause: Duration::ZERO,
+};
+const GIGABIT: u64 = 1_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Stop(Stop),
+    /// Every agent that the operator is not working on is killed, as in a power cut.
+    KillAll,
+    Isolate,
+    CutOutbound,
+    CutInbound,
+    /// The target and one other agent cannot reach each other.
+    CutPair,
+    /// The target and one other agent reach only each other.
+    Split,
+    /// The target's line delays and loses packets.
+    BadLine,
+    /// The target receives less than the cluster writes.
+    SlowLine,
+    /// The target's clients write more than it admits and its line carries.
+    Overload,
+    SlowDisk,
+    HangDisk,
+    /// An operator takes locks away from holders at the target. The two faults before do that too.
+    DeleteLocks,
+}
+
+const KINDS: [Kind; 15] = [
+    Kind::Stop(Stop::Kill),
+    Kind::Stop(Stop::Terminate),
+    Kind::Stop(Stop::Interrupt),
+    Kind::KillAll,
+    Kind::Isolate,
+    Kind::CutOutbound,
+    Kind::CutInbound,
+    Kind::CutPair,
+    Kind::Split,
+    Kind::BadLine,
+    Kind::SlowDisk,
+    Kind::HangDisk,
+    Kind::SlowLine,
+    Kind::Overload,
+    Kind::DeleteLocks,
+];
+
+/// Blocked links, as source and destination.
+type Cuts = Vec<(usize, usize)>;
+
+#[derive(Debug)]
+pub(super) struct Faults<'a> {
+    run: &'a Run,
+    /// Each host's line and disk while it has no fault.
+    normal: [(Line, Duration); AGENTS],
+    /// A fault of a line or a disk holds this claim, so that no other fault repairs it early.
+    hardware: [Mutex<()>; AGENTS],
+    /// A link occurs once for each fault that blocks it.
+    cuts: RefCell<Cuts>,
+    series: Cell<u64>,
+}
+
+/// Blocks links until it is dropped.
+#[derive(Debug)]
+pub(super) struct Partition<'a> {
+    faults: &'a Faults<'a>,
+    cuts: Cuts,
+}
+
+impl Drop for Partition<'_> {
+    fn drop(&mut self) {
+        let mut active = self.faults.cuts.take();
+        for cut in &self.cuts {
+            if let Some(position) = active.iter().position(|it| it == cut) {
+                active.swap_remove(position);
+            }
+        }
+        self.faults.run.cluster.net.heal();
+        self.faults.block(&active);
+    }
+}
+
+impl<'a> Faults<'a> {
+    /// Gives each host its normal line and disk.
+    pub(super) fn new(run: &'a Run) -> Self {
+        let mut rng = SimRng::new(run.seed, "hardware", 0);
+        let delay_max = Duration::from_millis(if rng.chance(0.3) { 15 } else { 0 });
+        let normal = [(); AGENTS].map(|()| {
+            let line = Line::LAN.delay(rng.span(Duration::ZERO, delay_max));
+            (line, rng.span(Duration::ZERO, Duration::from_millis(5)))
+        });
+        let faults = Self {
+            run,
+            normal,
+            hardware: Default::default(),
+            cuts: RefCell::default(),
+            series: Cell::new(0),
+        };
+        (0..AGENTS).for_each(|host| faults.repair_hardware(host));
+        faults
+    }
+
+    /// Injects faults until `work` has finished, and repairs them. Some faults add holders to a
+    /// workload.
+    pub(super) async fn during<T>(
+        &self,
+        workload: Option<&Workload>,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let deadline = Instant::now() + FAULTS_MAX;
+        let is_done = Cell::new(false);
+        let series = async || {
+            let index = self.series.replace(self.series.get() + 1);
+            let mut rng = SimRng::new(self.run.seed, "faults", index);
+            loop {
+                sleep(rng.span(Duration::ZERO, CALM_MAX)).await;
+                if is_done.get() || Instant::now() > deadline {
+                    return anyhow::Ok(());
+                }
+                self.inject_one(workload, &mut rng).await?;
+            }
+        };
+        let work = async {
+            let result = work.await;
+            is_done.set(true);
+            result
+        };
+        let (result, (), ()) = tokio::try_join!(work, series(), series())?;
+        self.run.tell("all faults are repaired");
+        Ok(result)
+    }
+
+    async fn inject_one(&self, workload: Option<&Workload>, rng: &mut SimRng) -> Result<()> {
+        let kind = KINDS[rng.below(KINDS.len())];
+        let target = rng.below(AGENTS);
+        let peer = (target + rng.between(1, AGENTS - 1)) % AGENTS;
+        let hold = rng.span(HOLD_MIN, HOLD_MAX);
+        let label = match kind {
+            Kind::KillAll => format!("{kind:?}"),
+            Kind::CutPair | Kind::Split => format!("{kind:?} of {}, {}", name(target), name(peer)),
+            _ => format!("{kind:?} of {}", name(target)),
+        };
+        let begin = || {
+            self.run.count(format!("fault: {kind:?}"), 1);
+            self.run.tell(format!("+ {label}"));
+        };
+
+        let others = (0..AGENTS).filter(|host| *host != target);
+        let cuts = match kind {
+            Kind::Isolate => between(&[target]),
+            Kind::CutOutbound => others.map(|host| (target, host)).collect(),
+            Kind::CutInbound => others.map(|host| (host, target)).collect(),
+            Kind::CutPair => vec![(target, peer), (peer, target)],
+            Kind::Split => between(&[target, peer]),
+            _ => Vec::new(),
+        };
+        match kind {
+            _ if !cuts.is_empty() => {
+                begin();
+                let _partition = self.partition(cuts);
+                sleep(hold).await;
+            }
+            Kind::Stop(_) | Kind::KillAll => {
+                let (how, targets) = match kind {
+                    Kind::Stop(how) => (how, target..target + 1),
+                    _ => (Stop::Kill, 0..AGENTS),
+                };
+                let claim = |host: usize| Some((host, self.run.processes[host].try_lock().ok()?));
+                let claims: Vec<_> = targets.filter_map(claim).collect();
+                if claims.is_empty() {
+                    return Ok(());
+                }
+                begin();
+                for (host, _) in &claims {
+                    self.run.cluster.stop(*host, how).await?;
+                }
+                for (host, _) in &claims {
+                    sleep(hold / claims.len() as u32).await;
+                    self.run.cluster.start(*host).await?;
+                }
+            }
+            _ => {
+                let Ok(_claim) = self.hardware[target].try_lock() else {
+                    return Ok(());
+                };
+                let has_holders =
+                    matches!(kind, Kind::SlowLine | Kind::Overload | Kind::DeleteLocks);
+                // Another fault may keep the holders from getting their locks.
+                let holders = match workload.filter(|_| has_holders) {
+                    Some(workload) => workload.start_holders(target).await.ok(),
+                    None => None,
+                };
+                begin();
+                let began = workload.map(Workload::now).unwrap_or_default();
+                let _flood = self.impair(kind, target, peer, rng).await;
+                sleep(hold / 2).await;
+                if let Some(holders) = holders {
+                    // It may also keep the operator from deleting them.
+                    holders
+                        .put_to_test(&self.run.agents[peer], began)
+                        .await
+                        .ok();
+                }
+                sleep(hold / 2).await;
+                self.repair_hardware(target);
+            }
+        }
+        self.run.tell(format!("- {label}"));
+        Ok(())
+    }
+
+    /// Changes a host's line or disk, and returns the writers that fill the line.
+    async fn impair(
+        &self,
+        kind: Kind,
+        target: usize,
+        peer: usize,
+        rng: &mut SimRng,
+    ) -> Option<Flood> {
+        let Run {
+            cluster, agents, ..
+        } = self.run;
+        let set_commit_time = |time| cluster.net.set_commit_time(cluster.name(target), time);
+        let milliseconds = |count: usize| Duration::from_millis(count as u64);
+        match kind {
+            Kind::SlowDisk => set_commit_time(milliseconds(rng.between(50, 1500))),
+            Kind::HangDisk => set_commit_time(Duration::MAX),
+            Kind::BadLine => {
+                let line = Line::kilobits(rng.between(1000, 10_000) as u64)
+                    .delay(milliseconds(rng.between(10, 200)))
+                    .loss(rng.unit() / 10.0);
+                cluster.set_line(target, line);
+            }
+            Kind::SlowLine => {
+                let line = Line::kilobits(rng.between(500, 1000) as u64);
+                cluster.set_line(target, line.upload_kilobits(GIGABIT));
+                // This alone puts the replica more than a lease behind, unless a fault prevents it.
+                write_ballast(&agents[peer], "ballast").await.ok();
+                return Some(Flood::start(&agents[peer], STEADY_LOAD));
+            }
+            Kind::Overload => {
+                let upload = rng.between(4000, 12_000) as u64;
+                cluster.set_line(target, Line::LAN.upload_kilobits(upload));
+                return Some(Flood::start(&agents[target], OVERLOAD));
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn repair_hardware(&self, host: usize) {
+        let cluster = &self.run.cluster;
+        let (line, commit_time) = self.normal[host];
+        cluster.set_line(host, line);
+        cluster.net.set_commit_time(cluster.name(host), commit_time);
+    }
+
+    /// Cuts a host off from all others.
+    pub(super) fn isolate(&self, host: usize) -> Partition<'_> {
+        self.partition(between(&[host]))
+    }
+
+    fn partition(&self, cuts: Cuts) -> Partition<'_> {
+        self.block(&cuts);
+        Partition { faults: self, cuts }
+    }
+
+    fn block(&self, cuts: &[(usize, usize)]) {
+        let cluster = &self.run.cluster;
+        for &(from, to) in cuts {
+            cluster.net.cut(cluster.name(from), cluster.name(to));
+        }
+        self.cuts.borrow_mut().extend(cuts);
+    }
+}
+
+/// The links between these hosts and all others, in both directions.
+fn between(side: &[usize]) -> Cuts {
+    let links = (0..AGENTS).flat_map(|from| (0..AGENTS).map(move |to| (from, to)));
+    links
+        .filter(|(from, to)| side.contains(from) != side.contains(to))
+        .collect()
+}

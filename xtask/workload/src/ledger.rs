@@ -1,0 +1,155 @@
+//! A publisher at each agent for a totally ordered topic. The simulator's checker compares what the
+//! members have in the end.
+
+use crate::{agents::Agent, client::TIMEOUT, link::create, name};
+use anyhow::Result;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use thane_sim::check::order::{Heard, Wanted, one_order};
+use thane_wire::rpc::Message;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+
+/// The pause before a member that is missing messages is read again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub struct Ledger {
+    agents: Vec<Agent>,
+    publishers: JoinSet<Vec<Wanted>>,
+    is_running: Arc<AtomicBool>,
+}
+
+impl Ledger {
+    pub async fn start(agents: &[Agent], pause: Duration) -> Result<Self> {
+        create(
+            &mut agents[0].link().await?,
+            &[("keep", "10000000"), ("keep-bytes", "1073741824")],
+        )
+        .await?;
+        let started = Instant::now();
+        let is_running = Arc::new(AtomicBool::new(true));
+        let publishers = agents
+            .iter()
+            .map(|agent| publish(agent.clone(), pause, started, Arc::clone(&is_running)))
+            .collect();
+        Ok(Self {
+            agents: agents.to_vec(),
+            publishers,
+            is_running,
+        })
+    }
+
+    /// Stops publishing. Returns the number of acknowledged messages, and the violations.
+    pub async fn finish(self, patience: Duration) -> (usize, Vec<String>) {
+        self.is_running.store(false, Ordering::Relaxed);
+        let wanted = self.publishers.join_all().await.concat();
+        let numbers: Vec<_> = wanted
+            .iter()
+            .filter_map(|it| it.acknowledged)
+            .map(|(_, number)| number)
+            .collect();
+        let last = numbers.iter().copied().max().unwrap_or_default();
+        let mut violations = Vec::new();
+        if numbers.is_empty() {
+            violations.push("no message was acknowledged".to_owned());
+        }
+        let deadline = Instant::now() + patience;
+        let mut members = BTreeMap::new();
+        for agent in &self.agents {
+            let count = |heard: &[Heard]| {
+                heard
+                    .iter()
+                    .filter(|message| message.number <= last)
+                    .count() as u64
+            };
+            let mut heard = read(agent, patience).await;
+            // A member that has lost its disk may still be copying the history.
+            while !heard.as_deref().is_ok_and(|heard| count(heard) >= last)
+                && Instant::now() < deadline
+            {
+                sleep(RETRY_PAUSE).await;
+                heard = read(agent, patience).await;
+            }
+            match heard {
+                Ok(heard) => {
+                    if count(&heard) < last {
+                        violations.push(format!(
+                            "{} has {} of {last} messages",
+                            name(agent.number),
+                            count(&heard)
+                        ));
+                    }
+                    members.insert(name(agent.number), heard);
+                }
+                Err(error) => violations.push(format!(
+                    "cannot read the topic at {}: {error:#}",
+                    name(agent.number)
+                )),
+            }
+        }
+        violations.extend(one_order(&wanted, &members));
+        (numbers.len(), violations)
+    }
+}
+
+/// Publishes one message after another. A message that fails is not retried, and may or may not be
+/// in the topic.
+async fn publish(
+    agent: Agent,
+    pause: Duration,
+    started: Instant,
+    is_running: Arc<AtomicBool>,
+) -> Vec<Wanted> {
+    let mut wanted = Vec::new();
+    let mut connection = None;
+    let now = || started.elapsed().as_nanos() as u64;
+    while is_running.load(Ordering::Relaxed) {
+        sleep(pause).await;
+        if connection.is_none() {
+            connection = timeout(TIMEOUT, agent.link())
+                .await
+                .ok()
+                .and_then(Result::ok);
+        }
+        let Some(link) = &mut connection else {
+            continue;
+        };
+        let text = format!("{}.{}", agent.number, wanted.len());
+        let since = now();
+        let number = timeout(TIMEOUT, link.publish(vec![text.clone().into()]))
+            .await
+            .ok()
+            .and_then(Result::ok);
+        if number.is_none() {
+            connection = None;
+        }
+        wanted.push(Wanted {
+            text,
+            since,
+            acknowledged: number.map(|number| (now(), number)),
+        });
+    }
+    wanted
+}
+
+async fn read(agent: &Agent, patience: Duration) -> Result<Vec<Heard>> {
+    let messages = timeout(patience, async { agent.link().await?.read_all().await }).await??;
+    let heard = |message: Message| {
+        let text = String::from_utf8_lossy(&message.payload?).into_owned();
+        Some(Heard {
+            number: message.number,
+            time: message.time,
+            text,
+        })
+    };
+    Ok(messages.into_iter().filter_map(heard).collect())
+}
