@@ -1,7 +1,7 @@
 //! A thread on which everything follows from a seed.
 
 use crate::log::Log;
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::{
     panic,
     path::{Path, PathBuf},
@@ -64,7 +64,7 @@ pub(crate) fn run<T: Send + 'static>(
     if let Some(panic) = lock(&PANIC).take() {
         bail!("{panic}");
     }
-    result.map_err(|_| anyhow!("the run has not ended after {REAL_TIME_MAX:?} of real time"))?
+    result.with_context(|| format!("the run has not ended after {REAL_TIME_MAX:?} of real time"))?
 }
 
 fn run_here<T>(

@@ -29,6 +29,9 @@ pub enum AnySocket {
 
 impl AnyListener {
     /// See [`Listener::accept`].
+    ///
+    /// # Errors
+    /// Any error from the operating system.
     pub async fn accept(&self) -> io::Result<(AnySocket, SocketAddr)> {
         poll_fn(|context| self.poll_accept(context)).await
     }

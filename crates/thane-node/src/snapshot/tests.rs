@@ -260,6 +260,7 @@ async fn a_queue_that_is_full_is_made_up_for_with_the_whole_state() {
     let (_done, finished) = oneshot::channel();
     let mut writer = SnapshotWriter {
         records,
+        thread: std::thread::spawn(|| ()).into(),
         finished,
         marks: Marks::default(),
         given_up: 0,

@@ -285,7 +285,8 @@ async fn a_slow_disk_delays_a_write_and_a_hung_one_holds_it_until_it_is_repaired
     let net = Network::new(1);
     let (records, written) = std::sync::mpsc::channel();
     let node = builder("a").test_network(&net).layer(Keeper);
-    let node = node.keep_records(move |batch| Ok(records.send(batch.len()).unwrap()));
+    let node =
+        node.keep_records(move |batch| records.send(batch.len()).map_err(|it| it.to_string()));
     let node = node.start().await.unwrap();
 
     net.set_commit_time("a", Duration::from_secs(2));

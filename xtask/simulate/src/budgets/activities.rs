@@ -37,7 +37,9 @@ const REPEATS: u32 = 60;
 /// The share of the idle cost by which two windows differ, because members choose peers at random.
 const IDLE_NOISE: f64 = 0.3;
 
-const METRICS: [(&str, fn(&Usage) -> u64); 4] = [
+type Metric = fn(&Usage) -> u64;
+
+const METRICS: [(&str, Metric); 4] = [
     ("bytes", Usage::bytes),
     ("connections", |usage| usage.connections),
     ("handshakes", |usage| usage.handshakes),

@@ -32,8 +32,10 @@ struct Scenario {
     goal: f64,
     /// The difference that chance can make.
     noise: f64,
-    run: fn(World) -> Pin<Box<dyn Future<Output = Result<f64>>>>,
+    run: fn(World) -> Measuring,
 }
+
+type Measuring = Pin<Box<dyn Future<Output = Result<f64>>>>;
 
 const SCENARIOS: [Scenario; 7] = [
     Scenario {

@@ -155,7 +155,7 @@ impl<'a> Faults<'a> {
                 if is_done.get() || Instant::now() > deadline {
                     return anyhow::Ok(());
                 }
-                self.inject_one(workload, &mut rng).await?;
+                Box::pin(self.inject_one(workload, &mut rng)).await?;
             }
         };
         let work = async {

@@ -125,7 +125,7 @@ impl Run {
         let mut rng = SimRng::new(self.seed, "operator", 0);
         let operator = async {
             sleep(rng.span(Duration::ZERO, FAULTS_MIN / 2)).await;
-            procedure.perform(self, &faults, &mut rng).await
+            Box::pin(procedure.perform(self, &faults, &mut rng)).await
         };
         let operator = async { tokio::join!(operator, sleep(FAULTS_MIN)).0 };
         let outcome = async {

@@ -329,20 +329,18 @@ impl State {
     fn handle_dial(&mut self, id: EndId) {
         let local = self.end(id).local;
         let backlog = self.connections.backlogs.get_mut(&local);
-        let verdict = match backlog.filter(|backlog| backlog.pending.len() < BACKLOG) {
-            Some(backlog) => {
-                backlog.pending.push_back(id);
-                wake(&mut backlog.acceptor);
-                self.end(id).phase = Phase::Open;
-                self.count_connection(id);
-                Control::Accepted
-            }
-            None => {
-                let end = self.end(id);
-                end.phase = Phase::Reset;
-                end.is_closed = true;
-                Control::Reset
-            }
+        let backlog = backlog.filter(|backlog| backlog.pending.len() < BACKLOG);
+        let verdict = if let Some(backlog) = backlog {
+            backlog.pending.push_back(id);
+            wake(&mut backlog.acceptor);
+            self.end(id).phase = Phase::Open;
+            self.count_connection(id);
+            Control::Accepted
+        } else {
+            let end = self.end(id);
+            end.phase = Phase::Reset;
+            end.is_closed = true;
+            Control::Reset
         };
         let reply = Message::Control(verdict, 0);
         if self.is_ideal(id) {
