@@ -27,15 +27,16 @@ use xtask_workload::{
 
 pub(super) const SIZES: [usize; 3] = [25, 50, 100];
 
-/// The time in which a new cluster finishes its first exchanges.
-const WARM_UP: Duration = Duration::from_secs(60);
+/// New agents copy the roster at doubling intervals. The measurements fit between the copies after
+/// about four and eight minutes, which would otherwise count as the cost of an activity.
+const WARM_UP: Duration = Duration::from_secs(290);
 const MINUTE: Duration = Duration::from_secs(60);
 /// The time over which each activity is measured.
 const WINDOW: Duration = Duration::from_secs(30);
 /// The number of writes or renewals in a window.
 const REPEATS: u32 = 60;
 /// The share of the idle cost by which two windows differ, because members choose peers at random.
-const IDLE_NOISE: f64 = 0.3;
+const IDLE_NOISE: f64 = 0.1;
 
 type Metric = fn(&Usage) -> u64;
 

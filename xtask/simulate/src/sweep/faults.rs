@@ -11,7 +11,7 @@ use thane::testing::Line;
 use thane_sim::SimRng;
 use tokio::{
     sync::Mutex,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use xtask_workload::{
     flood::{Flood, Load, write_ballast},
@@ -26,6 +26,9 @@ const CALM_MAX: Duration = Duration::from_secs(10);
 /// The range of a fault's duration: from less than an election to more than a lease.
 const HOLD_MIN: Duration = Duration::from_millis(200);
 const HOLD_MAX: Duration = Duration::from_secs(18);
+/// Maximum time for which a fault waits for its holders' outcome. If the quorum needs a voter on a
+/// full line, nothing commits until that fault ends.
+const TEST_MAX: Duration = Duration::from_secs(40);
 
 /// The slow lines carry a third to two thirds of this.
 const STEADY_LOAD: Load = Load {
@@ -33,11 +36,12 @@ const STEADY_LOAD: Load = Load {
     value_bytes: 50_000,
     pause: Duration::from_millis(250),
 };
-/// One and a half times the 8 MiB that an agent admits.
+/// Even after their pauses, these writers keep more than the 8 MiB in flight that an agent admits.
+/// Without a pause, they would write gigabytes to a sole voter, because CPU time is free.
 const OVERLOAD: Load = Load {
-    writers: 24,
+    writers: 28,
     value_bytes: 500_000,
-    pause: Duration::ZERO,
+    pause: Duration::from_secs(2),
 };
 const GIGABIT: u64 = 1_000_000;
 
@@ -230,17 +234,24 @@ impl<'a> Faults<'a> {
                 };
                 begin();
                 let began = workload.map(Workload::now).unwrap_or_default();
-                let _flood = self.impair(kind, target, peer, rng).await;
+                let flood = self.impair(kind, target, peer, rng).await;
                 sleep(hold / 2).await;
-                if let Some(holders) = holders {
-                    // It may also keep the operator from deleting them.
-                    holders
-                        .put_to_test(&self.run.agents[peer], began)
-                        .await
-                        .ok();
-                }
-                sleep(hold / 2).await;
+                let mut test = Box::pin(async {
+                    if let Some(holders) = holders {
+                        // It may also keep the operator from deleting them.
+                        let healthy = &self.run.agents[peer];
+                        holders.put_to_test(healthy, began).await.ok();
+                    }
+                    sleep(hold / 2).await;
+                });
+                let is_tested = timeout(TEST_MAX, &mut test).await.is_ok();
+                drop(flood);
                 self.repair_hardware(target);
+                self.run.tell(format!("- {label}"));
+                if !is_tested {
+                    test.await;
+                }
+                return Ok(());
             }
         }
         self.run.tell(format!("- {label}"));

@@ -7,7 +7,10 @@
 //! verdict.
 
 use crate::history::{Action, Operation};
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use thane_sim::check::linearizability::{self as register, is_linearizable};
 
 /// Describes the first response that no order of the operations can explain.
@@ -55,6 +58,7 @@ fn known_at(operations: &[Operation], now: Duration) -> Vec<register::Operation>
             *first = returned.min(*first);
         }
     }
+    let mut deleted = BTreeSet::new();
     let translate = |(index, operation): (usize, &Operation)| {
         let returned = match (operation.returned, operation.action) {
             (Some(returned), _) => Some(returned),
@@ -63,11 +67,15 @@ fn known_at(operations: &[Operation], now: Duration) -> Vec<register::Operation>
             (None, Action::Put(new) | Action::Swap { new, .. }) => {
                 Some(operation.called.max(*first_reads.get(&new)?))
             }
-            // The deletion has no effect once a later write has replaced the value that it expects.
-            (None, Action::Delete { .. }) => operations[index..]
-                .iter()
-                .filter(|operation| matches!(operation.action, Action::Put(_)))
-                .find_map(|it| it.returned),
+            (None, Action::Delete { expected }) => {
+                let end = end_of_deletion(&operations[index..]);
+                // Only one deletion of a value can take effect, and the first has the most time.
+                let is_first = deleted.insert(expected);
+                if !is_first || !sees_absence(&operations, operation.called, end) {
+                    return None;
+                }
+                end
+            }
             (None, Action::Read(_) | Action::Rejected) => return None,
         };
         let action = match operation.action {
@@ -101,4 +109,26 @@ fn known_at(operations: &[Operation], now: Duration) -> Vec<register::Operation>
         .enumerate()
         .filter_map(translate)
         .collect()
+}
+
+/// A deletion has no effect once a later write has replaced the value that it expects.
+fn end_of_deletion(later: &[Operation]) -> Option<Duration> {
+    let puts = later
+        .iter()
+        .filter(|it| matches!(it.action, Action::Put(_)));
+    puts.filter_map(|it| it.returned).min()
+}
+
+/// Whether any operation in this span may depend on the key being absent.
+fn sees_absence(operations: &[Operation], from: Duration, to: Option<Duration>) -> bool {
+    let overlaps = |operation: &Operation| {
+        let ends_in_time = operation.returned.is_none_or(|returned| returned >= from);
+        ends_in_time && to.is_none_or(|to| operation.called <= to)
+    };
+    let needs_absence = |operation: &&Operation| match operation.action {
+        Action::Read(None) => operation.returned.is_some(),
+        Action::Swap { expected, .. } => expected.is_none(),
+        _ => false,
+    };
+    operations.iter().filter(needs_absence).any(overlaps)
 }
