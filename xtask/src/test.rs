@@ -60,12 +60,13 @@ const SMALL_LIBRARY: &str = "small library with serf";
 const CONTAINERS: &str = "containers";
 const PACKAGES: &str = "packages";
 const CHAOS: &str = "chaos order";
-/// The arguments of each run of `xtask-simulate`, by name. They use the debug build, so they are short.
+/// The arguments of each run of `xtask-simulate`, by name. They use the debug build, which is five
+/// times slower, so they are short.
 const SIMULATIONS: [(&str, &str); 2] = [
-    ("simulate sweep", "sweep --from 4 --seeds 1 --twice"),
+    ("simulate sweep", "sweep --from 2 --seeds 1 --twice"),
     (
         "simulate budgets",
-        "budgets --jobs 1 25 idle-device store-write unused-keys slow-load download",
+        "budgets --jobs 1 idle-device store-write",
     ),
 ];
 

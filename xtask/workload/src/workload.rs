@@ -37,7 +37,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 /// The number of consecutive ticks that shows that a job has noticed its pin.
 const PINNED_TICKS: usize = 3;
 
-/// What the clients that are separate processes need.
+/// The binaries and files of the clients that are separate processes.
 #[derive(Debug, Clone)]
 pub struct Processes {
     pub programs: Programs,

@@ -15,6 +15,7 @@ pub(super) const RECOVERIES_MAX: usize = 8;
 pub(super) const REFUSED_MAX: usize = 16;
 /// Maximum number of removals that a list of voters remembers, which is enough to replace the most
 /// voters that a cluster can have. An older removal shows in the list's version.
+#[cfg(any(test, feature = "layers"))]
 const REMOVALS_MAX: usize = 9;
 
 /// The gossiped list of a log's voters, as one member has it.
@@ -57,6 +58,7 @@ impl VoterList {
     }
 
     /// Returns the next version of this list.
+    #[cfg(any(test, feature = "layers"))]
     pub(crate) fn changed_to(mut self, voters: Vec<String>) -> Self {
         self.version = self.version.saturating_add(1);
         for voter in std::mem::replace(&mut self.voters, voters) {

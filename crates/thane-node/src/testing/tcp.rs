@@ -56,7 +56,7 @@ pub(super) struct Ack {
     echo: Option<Instant>,
 }
 
-/// What a sender may send at the moment.
+/// The current limits of a sender.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Allowance {
     pub(super) segment_bytes: u64,

@@ -1,4 +1,4 @@
-//! What the thread that runs a test network knows about it.
+//! The thread-local state of a test network.
 //!
 //! Much of an agent's code has no [`Host`](crate::Host) at hand. On a paused clock, all of it runs
 //! on the thread that created the network, so it can ask that thread instead.

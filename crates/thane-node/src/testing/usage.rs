@@ -1,4 +1,4 @@
-//! What a machine has used of its line and its disk.
+//! The counters of a machine's line and disk.
 
 use std::ops::Sub;
 

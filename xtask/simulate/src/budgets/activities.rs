@@ -1,4 +1,4 @@
-//! What idling, a write, a renewal, a join and a restart cost a member and a voter.
+//! The costs of idling, a write, a renewal, a join and a restart, for a member and a voter.
 //!
 //! Every member watches a key that never changes. The cost of an activity is what it adds to the
 //! idle cost over the same time.

@@ -1,4 +1,4 @@
-//! The faults. Two independent series of them run at once, so that they overlap.
+//! The faults. Two independent series of them run concurrently, so that they overlap.
 
 use super::run::{AGENTS, Run};
 use crate::cluster::Stop;

@@ -63,7 +63,7 @@ pub(super) struct Run {
     world: World,
     pub(super) cluster: Arc<Cluster>,
     pub(super) agents: Vec<Agent>,
-    /// Whoever stops an agent holds its claim until the agent runs again.
+    /// A fault or procedure that stops an agent holds its claim until the agent runs again.
     pub(super) processes: [Mutex<()>; AGENTS],
     /// The voters that the operator expects.
     pub(super) voters: RefCell<Vec<usize>>,
