@@ -24,6 +24,7 @@ const WINDOW_KEPT_PERCENT: u64 = 70;
 const FAST_RETRANSMIT_BYTES: u64 = 3 * SEGMENT_BYTES;
 /// The time that the retransmission timeout adds to the round trip.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(200);
+/// Maximum retransmission timeout, as on Linux.
 const TIMEOUT_MAX: Duration = Duration::from_secs(120);
 /// The number of packets that a new or idle connection acknowledges one by one.
 const QUICK_ACKS: u32 = 16;
