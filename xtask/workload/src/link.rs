@@ -39,7 +39,7 @@ impl Link {
 
     /// Completes the handshake on a new connection, and authenticates.
     pub async fn over(stream: Box<dyn Stream>, token: &str) -> Result<Self> {
-        let mut link: Self = Self {
+        let mut link = Self {
             stream,
             decoder: ResponseDecoder::new(),
             seq: 0,
@@ -60,7 +60,7 @@ impl Link {
 
     pub async fn ask(&mut self, request: &Request) -> Result<Response> {
         self.seq += 1;
-        let mut bytes: Vec<u8> = Vec::new();
+        let mut bytes = Vec::new();
         request.encode(self.seq, &mut bytes);
         self.decoder.expect(self.seq, request.command());
         self.stream.write_all(&bytes).await?;
@@ -105,7 +105,7 @@ impl Link {
             if let Some(incoming) = self.decoder.next_incoming()? {
                 return Ok(incoming);
             }
-            let count: usize = self.stream.read(&mut self.buffer).await?;
+            let count = self.stream.read(&mut self.buffer).await?;
             ensure!(count > 0, "the agent closed the connection");
             self.decoder.push(&self.buffer[..count]);
         }
@@ -113,7 +113,7 @@ impl Link {
 
     /// Publishes messages, and returns the sequence number of the first.
     pub async fn publish(&mut self, messages: Vec<Vec<u8>>) -> Result<u64> {
-        let publish: Publish = Publish {
+        let publish = Publish {
             topic: TOPIC.to_owned(),
             messages,
             key: Vec::new(),
@@ -130,7 +130,7 @@ impl Link {
         wait: Duration,
         catches_up: bool,
     ) -> Result<TopicPart> {
-        let wait_ns: u64 = wait.as_nanos() as u64;
+        let wait_ns = wait.as_nanos() as u64;
         let topic = TOPIC.to_owned();
         let from = from.to_owned();
         let read = ReadTopic {
@@ -148,10 +148,10 @@ impl Link {
 
     /// Reads all messages that the agent currently retains.
     pub async fn read_all(&mut self) -> Result<Vec<Message>> {
-        let mut all: Vec<Message> = Vec::new();
-        let mut from: String = "oldest".to_owned();
+        let mut all = Vec::new();
+        let mut from = "oldest".to_owned();
         loop {
-            let part: TopicPart = self.read(&from, Duration::ZERO, all.is_empty()).await?;
+            let part = self.read(&from, Duration::ZERO, all.is_empty()).await?;
             if part.messages.is_empty() {
                 return Ok(all);
             }
@@ -171,7 +171,7 @@ impl Link {
     pub async fn leader(&mut self) -> Result<usize> {
         let begun = tokio::time::Instant::now();
         loop {
-            let voters: Vec<OrderVoter> = self.voters().await.unwrap_or_default();
+            let voters = self.voters().await.unwrap_or_default();
             if let Some(leader) = leader_among(&voters, &(0..VOTERS).collect::<Vec<_>>()) {
                 return Ok(leader);
             }
