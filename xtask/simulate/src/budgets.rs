@@ -9,7 +9,7 @@ mod table;
 
 use self::table::{Reading, Table};
 use crate::{child, world};
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use serde_json::json;
 use std::{collections::BTreeMap, fs};
 use xtask::{Outcome, arguments::Arguments, process::target_folder};
@@ -22,13 +22,20 @@ const SEED: u64 = 0;
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let blesses = arguments.flag("--bless");
-    let jobs = arguments.value("--jobs", child::cores())?;
+    let jobs = child::jobs(&mut arguments)?;
     let mut parts: Vec<_> = std::iter::from_fn(|| arguments.word()).collect();
     arguments.finish()?;
+    // The slowest parts start first.
+    let sizes = activities::SIZES.iter().rev().map(usize::to_string);
+    let known: Vec<_> = sizes.chain(scenarios::names().map(str::to_owned)).collect();
+    if let Some(unknown) = parts.iter().find(|part| !known.contains(part)) {
+        bail!(
+            "unknown part `{unknown}`; the choices are {}",
+            known.join(", ")
+        );
+    }
     if parts.is_empty() {
-        // The slowest parts start first.
-        parts.extend(activities::SIZES.iter().rev().map(usize::to_string));
-        parts.extend(scenarios::names().map(str::to_owned));
+        parts = known;
     }
 
     let recorded = Table::parse(&fs::read_to_string(FILE)?).context(FILE)?;
@@ -50,7 +57,9 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     for problem in &problems {
         println!("FAILED  {problem}");
     }
-    if !problems.is_empty() {
+    if problems.is_empty() {
+        println!("==> every cost is as recorded; an `excess` is known, and misses its goal");
+    } else {
         println!("If the change is intended, record it with: cargo xtask simulate budgets --bless");
     }
     Ok(Outcome::held_if(problems.is_empty()))

@@ -1,6 +1,6 @@
 //! Runs worlds in child processes, several at a time.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::{
     env, fs,
@@ -11,12 +11,17 @@ use std::{
     time::Duration,
 };
 use thane::sync::lock;
+use xtask::arguments::Arguments;
 
 /// The flag that makes a child print its result as one line of JSON.
 pub(crate) const JSON: &str = "--json";
 
-pub(crate) fn cores() -> usize {
-    thread::available_parallelism().map_or(1, NonZeroUsize::get)
+/// Reads the number of children that run at a time.
+pub(crate) fn jobs(arguments: &mut Arguments) -> Result<usize> {
+    let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    let jobs = arguments.value("--jobs", cores)?;
+    ensure!(jobs > 0, "--jobs must be at least 1");
+    Ok(jobs)
 }
 
 /// Runs this binary with these arguments, and returns the result that it prints.

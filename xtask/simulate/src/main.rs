@@ -30,6 +30,9 @@ fn run(mut arguments: Arguments) -> Result<Outcome> {
         "seed" => sweep::run_one(arguments),
         "budgets" => budgets::run(arguments),
         budgets::MEASURE => budgets::measure(arguments),
-        unknown => bail!("unknown simulation `{unknown}`; see `cargo xtask help`"),
+        unknown => bail!(
+            "unknown simulation `{unknown}`; the choices are sweep, seed N, budgets and measure PART, \
+             and `cargo xtask help` has their options"
+        ),
     }
 }

@@ -6,14 +6,14 @@ mod restore;
 mod revoke;
 mod run;
 
-use self::run::Report;
+use self::{procedures::Procedure, run::Report};
 use crate::{child, world};
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicBool, Ordering},
-    time::{Duration, Instant},
+    time::Instant,
 };
 use xtask::{Outcome, arguments::Arguments, process::target_folder};
 
@@ -22,16 +22,21 @@ const PRINTED_MAX: usize = 4;
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let first: u64 = arguments.value("--from", 0)?;
-    let minutes: u64 = arguments.value("--minutes", 0)?;
-    let count = arguments.value("--seeds", if minutes > 0 { usize::MAX } else { 200 })?;
-    let jobs = arguments.value("--jobs", child::cores())?;
+    let minutes: u64 = arguments.value("--minutes", u64::MAX)?;
+    let has_time_limit = minutes < u64::MAX;
+    let count = arguments.value("--seeds", if has_time_limit { usize::MAX } else { 200 })?;
+    let jobs = child::jobs(&mut arguments)?;
     let repeats = arguments.flag("--twice");
     let keeps_going = arguments.flag("--keep-going");
     arguments.finish()?;
+    ensure!(
+        count > 0 && minutes > 0,
+        "--seeds and --minutes must be at least 1"
+    );
 
     let began = Instant::now();
     let has_failed = AtomicBool::new(false);
-    let is_in_time = || minutes == 0 || began.elapsed() < Duration::from_secs(60 * minutes);
+    let is_in_time = || began.elapsed().as_secs() / 60 < minutes;
     let seeds = (first..)
         .take(count)
         .take_while(|_| is_in_time() && (keeps_going || !has_failed.load(Ordering::Relaxed)));
@@ -42,7 +47,9 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
             Ok(result) => totals.add(&result),
             Err(error) => vec![format!("{error:#}")],
         };
-        if !violations.is_empty() {
+        if violations.is_empty() {
+            println!("ok      seed {seed}");
+        } else {
             has_failed.store(true, Ordering::Relaxed);
             println!("FAILED  seed {seed}; repeat it with: cargo xtask simulate seed {seed}");
             for violation in violations.iter().take(PRINTED_MAX) {
@@ -57,9 +64,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 fn run_in_child(seed: u64, repeats: bool) -> Result<Value> {
     let run = || child::run(&["seed", &seed.to_string()]);
     let result = run()?;
-    anyhow::ensure!(
+    ensure!(
         !repeats || run()?["digest"] == result["digest"],
-        "a second run of this seed went differently; something bypasses virtual time or the seed"
+        "a second run of this seed went differently; something bypasses virtual time or the seed. \
+         Repeat it twice, and compare the two logs"
     );
     Ok(result)
 }
@@ -100,7 +108,8 @@ impl Totals {
 /// Runs one seed in this process.
 pub(crate) fn run_one(mut arguments: Arguments) -> Result<Outcome> {
     let is_child = arguments.flag(child::JSON);
-    let seed: u64 = arguments.word().context("name a seed")?.parse()?;
+    let seed = arguments.word().and_then(|word| word.parse::<u64>().ok());
+    let seed = seed.context("name a seed, which is a number from 0 up")?;
     arguments.finish()?;
     let directory = target_folder().join("simulate");
     let log = directory.join(format!("seed-{seed}.log"));
@@ -129,6 +138,7 @@ pub(crate) fn run_one(mut arguments: Arguments) -> Result<Outcome> {
     } else {
         let history_file = log.with_extension("history");
         std::fs::write(&history_file, history)?;
+        println!("==> the procedure is {:?}", Procedure::for_seed(seed));
         println!("{}", story.join("\n"));
         println!("==> the agents' log is {}", log.display());
         println!("==> the clients' history is {}", history_file.display());

@@ -27,9 +27,9 @@ use xtask_workload::{
 
 pub(super) const SIZES: [usize; 3] = [25, 50, 100];
 
-/// New agents copy the roster at doubling intervals. The measurements fit between the copies after
-/// about four and eight minutes, which would otherwise count as the cost of an activity.
-const WARM_UP: Duration = Duration::from_secs(290);
+/// The agents of a new cluster copy the roster for about two minutes, which would otherwise count as
+/// the cost of an activity.
+const WARM_UP: Duration = Duration::from_secs(170);
 const MINUTE: Duration = Duration::from_secs(60);
 /// The time over which each activity is measured.
 const WINDOW: Duration = Duration::from_secs(30);
