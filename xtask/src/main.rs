@@ -158,6 +158,14 @@ Usage: cargo xtask TASK [OPTIONS]
              --rounds N          number of rounds for failover and spread (20)
              --program PATH      use this binary instead of the release build
 
+  bench crowd [SYSTEM...]
+           Loads three voters from `thane init` with stand-in members, which each hold a session and watch three keys, and then kills
+           the leader. Fails if a session is lost. The systems are thane, consul and etcd. It needs an open file limit of 32768.
+             --members N         number of members (1000, and for thane also 5000)
+             --megabytes N       size of another application's keys (200)
+             --seconds N         duration of the measurement (30)
+             --program PATH      use this binary instead of the release build
+
   bench migrate
            Copies keys from real Consul to a Thane voter with `thane migrate consul-data`, and with `consul kv export` and `import`.
              --keys N            number of keys (100000)
@@ -322,6 +330,10 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
 fn exec_lab() -> Result<Outcome> {
     let mut lab = process::cargo();
     lab.args(["run", "--package=xtask-lab", process::OPTIMIZED]);
+    if env::args().any(|argument| argument == "crowd") {
+        // The stand-in members run the library and TLS.
+        lab.arg("--profile=simulation");
+    }
     // The load generator, and its client for etcd.
     let hot = ["xtask-lab", "h2", "http"];
     lab.args(hot.map(|name| format!("--config=profile.dev.package.{name}.opt-level=2")));

@@ -121,6 +121,10 @@ impl<'a> Report<'a> {
             width,
             0,
         )];
+        if let Some(parts) = &self.own.diagnosis.replica_consistent.partial {
+            let text = format!("Of the consistent keys, it holds {parts}.");
+            lines.push(wrap(&text, width, 0));
+        }
         for finding in &self.findings {
             lines.push(String::new());
             let head = format!("{:<7}  {}: ", finding.severity.name(), finding.subject);

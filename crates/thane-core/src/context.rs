@@ -133,6 +133,11 @@ pub(crate) struct Context {
     pub(crate) last_dropped_packet: Option<DroppedPacket>,
     pub(crate) streams: BTreeMap<StreamId, Stream>,
     pub(crate) next_stream: u64,
+    /// How many of the streams are [inbound](streams::Purpose::Inbound). A voter has too many to
+    /// count them for each new one.
+    pub(crate) inbound_streams: usize,
+    /// See [`ExtendedInput::AllowCallers`](crate::ExtendedInput::AllowCallers).
+    pub(crate) extra_callers: usize,
     pub(crate) tunnels: tunnels::Tunnels,
     /// The last address that sent an HTTP request to the gossip port.
     pub(crate) last_http_client: Option<IpAddr>,
@@ -235,6 +240,8 @@ impl Context {
             advertised: None,
             streams: BTreeMap::new(),
             next_stream: 0,
+            inbound_streams: 0,
+            extra_callers: 0,
             tunnels: tunnels::Tunnels::default(),
             last_http_client: None,
             identities: None,

@@ -302,6 +302,11 @@ impl Node {
         self.stream_input(now, stream, |node, stream| node.cx.extend_transfer(stream));
     }
 
+    /// See [`ExtendedInput::AllowCallers`](crate::ExtendedInput::AllowCallers).
+    pub(crate) fn allow_callers(&mut self, now: Time, connections: u32) {
+        self.input(now, |node| node.cx.extra_callers = connections as usize);
+    }
+
     /// Reports that the peer has finished sending on a stream.
     pub fn handle_stream_ended(&mut self, now: Time, stream: StreamId) {
         self.stream_input(now, stream, Self::stream_ended);
@@ -594,6 +599,9 @@ impl Node {
         for stream in self.cx.streams.values() {
             stream.check_invariants();
         }
+        let streams = self.cx.streams.values();
+        let inbound = streams.filter(|it| it.purpose == crate::context::streams::Purpose::Inbound);
+        assert_eq!(inbound.count(), self.cx.inbound_streams);
         assert!(
             self.cx.marks.keys().all(|id| self.cx.table[*id].is_live()),
             "only live members are marked"

@@ -1,4 +1,5 @@
-//! Counters of what this process has dropped because a receiver was too slow, for `thane doctor`.
+//! Counters of what this process has dropped because a receiver was too slow or a limit was
+//! reached, for `thane doctor`.
 //! They are global because a process has only one agent, and the code paths that drop share no
 //! other state.
 
@@ -14,6 +15,12 @@ pub(crate) static RPC_RECORDS: Loss = Loss(AtomicU64::new(0));
 
 /// Lines of the audit log that did not fit into its queue, or could not be written.
 pub(crate) static AUDIT_LINES: Loss = Loss(AtomicU64::new(0));
+
+/// HTTP connections beyond the limit for all clients, or for one address.
+pub(crate) static HTTP_CLIENTS: Loss = Loss(AtomicU64::new(0));
+
+/// RPC connections beyond the limit.
+pub(crate) static RPC_CLIENTS: Loss = Loss(AtomicU64::new(0));
 
 /// A monotonic counter.
 #[derive(Debug)]

@@ -5,7 +5,7 @@
 //! use.
 
 use serde::{Deserialize, Serialize};
-use thane::consistent::ConsistentStore;
+use thane::consistent::{ConsistentStore, Part};
 use thane::kv::{Status, limits};
 use thane::{Freshness, Node};
 
@@ -17,7 +17,7 @@ const CONSISTENT: &str = "consistent";
 /// The replicas of one agent at one moment.
 #[derive(Debug)]
 pub(crate) struct Replicas {
-    /// `None` if the agent has not used consistent keys since it started.
+    /// `None` while nothing on the agent uses consistent keys.
     pub(crate) consistent: Option<Freshness>,
     /// `None` until the consistent keys are loaded.
     pub(crate) consistent_usage: Option<ConsistentUsage>,
@@ -46,6 +46,8 @@ pub(crate) struct ConsistentUsage {
     pub(crate) waiters: usize,
     /// Locks whose lock delay has not expired.
     pub(crate) delays: usize,
+    /// Whether the replica is partial. It then knows nothing about the last three numbers.
+    pub(crate) is_partial: bool,
 }
 
 /// A replica of the store or the shared store.
@@ -119,22 +121,28 @@ pub(crate) async fn catalog_freshness(node: &Node) -> Option<Freshness> {
 impl ConsistentUsage {
     /// Returns `None` unless the node has a replica that is loaded.
     pub(crate) fn read(node: &Node) -> Option<Self> {
-        node.consistent_freshness()
-            .filter(|freshness| freshness.is_loaded())?;
-        Some(node.consistent_kv_if_there()?.read(Self::of))
+        node.peek_consistent_keys(Self::of)
     }
 
     pub(crate) fn of(store: &ConsistentStore) -> Self {
-        let locks = thane::consistent::locks(store);
-        Self {
+        let totals = Self {
             revision: store.revision(),
             keys: store.len(),
             bytes: store.bytes(),
             bytes_max: store.bytes_max(),
-            sessions: store.sessions().count(),
+            sessions: store.session_count(),
+            is_partial: !Part::everything().iter().all(|part| store.covers(part)),
+            ..Self::default()
+        };
+        if totals.is_partial {
+            return totals;
+        }
+        let locks = thane::consistent::locks(store);
+        Self {
             locks: locks.iter().filter(|lock| lock.holder.is_some()).count(),
             waiters: locks.iter().map(|lock| lock.waiters.len()).sum(),
             delays: store.delays().count(),
+            ..totals
         }
     }
 }

@@ -123,6 +123,7 @@ impl RpcServer {
                     } else if peer.ip().to_canonical().is_loopback() && reserve.make_room() {
                         &mut reserve
                     } else {
+                        crate::drop_counters::RPC_CLIENTS.count();
                         if notices.is_due(Instant::now()) {
                             warn!(target: "agent.ipc", "Refused client {peer}: reached the limit of {CLIENTS_MAX} clients");
                         }

@@ -40,7 +40,7 @@ pub use thane_core::calls::{BODY_BYTES_MAX, WAITING_MAX};
 use thane_core::calls::{Command, Notification, Reconnect, Status};
 use thane_core::identity::Role;
 use thane_core::topics::authority::GROUPS_MAX;
-use thane_core::{Answer, CommandError, Input};
+use thane_core::{Answer, CommandError, ExtendedInput, Input};
 use thane_wire::wire;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
@@ -53,6 +53,8 @@ use crate::sync::lock;
 
 /// Maximum number of calls queued for one service. Further callers receive a busy error.
 pub const QUEUE_MAX: usize = 256;
+/// The same for a voter's services, which every member may call at once after a power cut.
+const VOTER_QUEUE_MAX: usize = 1 << 14;
 
 /// No release gives this number to applications, so earlier releases reject named calls as an
 /// unknown service. The core's keep-alive pings also use it, with an empty body.
@@ -70,6 +72,9 @@ pub(crate) const AUTHORITY_SERVICE: u8 = 1;
 pub(crate) const RAFT_SERVICE: u8 = 16;
 /// Added to a service's number, this selects a third connection.
 pub(crate) const BULK_LINES: u8 = 128;
+/// The agent's call service that tells a member about a new session that is bound to its checks.
+#[doc(hidden)]
+pub const BOUND_SESSION_SERVICE: u8 = 27;
 /// The agent's call service for `thane history -member`.
 #[doc(hidden)]
 pub const HISTORY_SERVICE: u8 = 28;
@@ -406,7 +411,9 @@ impl Node {
             .await
     }
 
-    pub(crate) async fn call_on(
+    /// Like [`Node::call`], on the connection with this number.
+    #[doc(hidden)]
+    pub async fn call_on(
         &self,
         line: u8,
         member: &str,
@@ -490,9 +497,22 @@ impl Node {
             .await;
     }
 
+    /// Lets other members keep this many more connections open for their calls. See
+    /// [`ExtendedInput::AllowCallers`].
+    #[doc(hidden)]
+    pub async fn allow_callers(&self, connections: u32) {
+        let input = ExtendedInput::AllowCallers { connections };
+        // This fails only if the node has stopped.
+        _ = self.submit(input.into()).await;
+    }
+
     /// Starts handling calls to the service with this number, replacing any previous handler.
     pub fn answer_calls(&self, service: u8) -> IncomingCalls {
-        let (calls, incoming) = mpsc::channel(QUEUE_MAX);
+        let (calls, incoming) = mpsc::channel(if is_voter_service(service) {
+            VOTER_QUEUE_MAX
+        } else {
+            QUEUE_MAX
+        });
         self.feature::<PendingCalls>()
             .state()
             .services

@@ -37,6 +37,8 @@ mod handover;
 mod kv;
 mod lease;
 mod lock;
+mod open;
+mod partial;
 mod permissions;
 mod queue;
 mod renewal;
@@ -54,7 +56,7 @@ pub use thane_core::consistent::{
     Position, Refusal, Session, SessionId, SnapshotError, Step, Why, limits,
 };
 #[doc(hidden)]
-pub use thane_core::consistent::{Comparison, Epoch, KeysBackup, Pairs};
+pub use thane_core::consistent::{Comparison, Epoch, KeysBackup, Pairs, Part};
 use thane_core::{CommandError, ErrorCode};
 use thiserror::Error;
 
@@ -65,7 +67,13 @@ pub(crate) use self::follow::register;
 pub use self::follower::Lane;
 pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
-pub use self::queue::{LockStatus, Waiter, has_waiters, is_queue_entry, locks, waiters};
+#[doc(hidden)]
+pub use self::open::Usage;
+#[doc(hidden)]
+pub use self::partial::{Excerpt, Hold, Linger, Wanted};
+pub use self::queue::{
+    LockStatus, Waiter, has_waiters, is_queue_entry, lock_parts, locks, parts_of_locks, waiters,
+};
 #[doc(hidden)]
 pub use self::renewal::SessionState;
 #[doc(hidden)]

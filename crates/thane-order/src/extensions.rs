@@ -1,4 +1,4 @@
-//! Leases that the leader has extended without a log entry, because the log is slow.
+//! Leases that the leader has extended without a log entry.
 //!
 //! Only a leader expires sessions, and a new leader restarts all leases. A leader with a quorum can
 //! therefore promise not to expire a session, unless it has already proposed to.

@@ -298,8 +298,9 @@ impl Member for Node {
     async fn lost(&self, members: BTreeSet<String>) -> BTreeMap<String, Absence> {
         let mut lost = BTreeMap::new();
         let inherited = self.inherited_failures().await;
-        for name in members {
-            let absence = match self.member(&name).await.map(|member| member.status) {
+        let statuses = self.statuses(members).await;
+        for (name, status) in statuses {
+            let absence = match status {
                 Some(Status::Left) => Absence::Left,
                 // Hearsay must not end a session early.
                 Some(_) if inherited.contains_key(&*name) => Absence::Unknown,

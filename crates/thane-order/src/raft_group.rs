@@ -9,6 +9,7 @@ mod compaction;
 mod confirmation;
 mod consistent_keys;
 mod election;
+mod excerpts;
 mod first_use;
 mod followers;
 mod membership;
@@ -47,6 +48,7 @@ use self::access_control::Callers;
 pub(crate) use self::access_control::is_voter_elsewhere;
 use self::confirmation::Confirmations;
 use self::consistent_keys::KeysState;
+use self::excerpts::HeldPolls;
 use self::followers::Snapshots;
 use self::requests::Loading;
 use self::reverted::VotingFloor;
@@ -124,6 +126,8 @@ pub(crate) struct RaftGroup<M: Member> {
     extensions: Mutex<Extensions>,
     confirmations: Confirmations,
     snapshots: Snapshots,
+    held_polls: HeldPolls,
+    unlogged_renewals: versions::UnloggedRenewals,
     admission: Admission,
     /// The ID of a partially received snapshot, and its bytes so far.
     incoming_snapshot: Mutex<(String, BytesMut)>,
@@ -239,6 +243,8 @@ impl<M: Member> RaftGroup<M> {
             bound: Mutex::new(crate::replaced::binding(content).map(|log| log.id)),
             confirmations: Confirmations::default(),
             snapshots: Snapshots::default(),
+            held_polls: HeldPolls::default(),
+            unlogged_renewals: versions::UnloggedRenewals::default(),
             admission: Admission::default(),
             incoming_snapshot: Mutex::default(),
             membership_lock: tokio::sync::Mutex::default(),

@@ -336,7 +336,7 @@ impl Setup {
 
 /// The version of the log entries that this release can apply. All voters must know the entries
 /// that are used.
-pub(crate) const LOG_VERSION: u32 = 4;
+pub(crate) const LOG_VERSION: u32 = 5;
 /// The first [`LOG_VERSION`] with [commands](Command) for consistent keys.
 pub(crate) const COMMANDS: u32 = 1;
 /// The first [`LOG_VERSION`] with restores.
@@ -345,6 +345,9 @@ pub(crate) const RESTORES: u32 = 2;
 pub(crate) const LARGE_TRANSACTIONS: u32 = 3;
 /// The first [`LOG_VERSION`] in which the consistent keys can be resized.
 pub(crate) const CAPACITIES: u32 = 4;
+/// The first [`LOG_VERSION`] whose leaders restart all leases in every term. An earlier leader that
+/// is quickly elected again relies on the log to show the renewals that it has missed.
+pub(crate) const UNLOGGED_RENEWALS: u32 = 5;
 
 /// Addresses a voter by its name alone. Other requests name the disk, so that a new disk does not
 /// respond in place of the old one.

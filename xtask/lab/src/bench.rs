@@ -56,6 +56,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         arguments.chore();
         return crate::order::bench::run(arguments);
     }
+    if arguments.is_next("crowd") {
+        arguments.chore();
+        return crate::order::bench::crowd::run(arguments);
+    }
     if arguments.is_next("identity") {
         arguments.chore();
         return identity::run(arguments);

@@ -8,6 +8,7 @@ mod file_limit;
 mod freshness;
 mod locks;
 mod overload;
+mod partial;
 mod registrations;
 mod servers;
 mod streams;

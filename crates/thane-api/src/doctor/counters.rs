@@ -11,6 +11,8 @@ wire_form! {
     struct Counters as Section {
         agent_audit_lines_dropped: u64,
         agent_handler_events_dropped: u64,
+        agent_http_clients_refused: u64,
+        agent_rpc_clients_refused: u64,
         agent_rpc_records_dropped: u64,
         broadcasts_pruned: u64,
         cell_merges_refused: u64,

@@ -243,6 +243,8 @@ wire_form! {
         records_max: Option<u64>,
         bans: Option<u64>,
         untrusted: Option<u64>,
+        /// What the replica holds, if the agent is set to have a partial one.
+        partial: Option<String>,
         /// `ok` or `failing`.
         disk: Option<String>,
         /// `incomplete` until a restore has finished.

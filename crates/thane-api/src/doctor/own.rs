@@ -230,7 +230,25 @@ const WATCHED: &[Watched] = &[
         severity: Severity::Warning,
         kind: "streams-refused",
         what: "incoming TCP connections were rejected because too many were open",
-        remedy: "A client is holding connections open. Check what is connected to the gossip port.",
+        remedy: "A voter needs two connections for each member, so raise its open file limit to \
+                 32768 (ulimit -Hn, LimitNOFILE). On any other agent, check what is holding \
+                 connections to the gossip port open.",
+    },
+    Watched {
+        counter: |count| count.agent_http_clients_refused,
+        severity: Severity::Warning,
+        kind: "http-clients-refused",
+        what: "HTTP connections were rejected because too many were open",
+        remedy: "Look for a client that leaves connections open. If the agent's log says that the \
+                 open file limit lowers this limit, raise it (ulimit -Hn, LimitNOFILE).",
+    },
+    Watched {
+        counter: |count| count.agent_rpc_clients_refused,
+        severity: Severity::Warning,
+        kind: "rpc-clients-refused",
+        what: "RPC connections were rejected because too many were open",
+        remedy: "Each running 'thane lock' or 'thane services run' is one client. Run fewer on this \
+                 agent, or use the HTTP API.",
     },
     Watched {
         counter: |count| count.io_packets_unsent,

@@ -175,6 +175,16 @@ fn recent_counts_keep_their_severity_and_old_counts_are_notes() {
             Severity::Warning,
         ),
         ("agent_rpc_records_dropped", "rpc-drops", Severity::Warning),
+        (
+            "agent_rpc_clients_refused",
+            "rpc-clients-refused",
+            Severity::Warning,
+        ),
+        (
+            "agent_http_clients_refused",
+            "http-clients-refused",
+            Severity::Warning,
+        ),
     ] {
         check(
             &[("recent", counter, "3"), ("total", counter, "9")],

@@ -132,6 +132,7 @@ impl Context {
     /// Keeps a stream open without a timeout.
     pub(crate) fn keep_idle(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
+            self.inbound_streams -= usize::from(stream.purpose == Purpose::Inbound);
             stream.purpose = Purpose::Idle;
             self.timers.cancel(stream.deadline);
         }

@@ -252,6 +252,7 @@ impl Context {
             }),
             _ => None,
         };
+        self.inbound_streams += usize::from(purpose == Purpose::Inbound);
         let stream = Stream {
             peer,
             purpose,
@@ -273,6 +274,7 @@ impl Context {
 
     pub(crate) fn take_stream(&mut self, id: StreamId) -> Option<Stream> {
         let stream = self.streams.remove(&id)?;
+        self.inbound_streams -= usize::from(stream.purpose == Purpose::Inbound);
         if self.streams.is_empty() {
             // An emptied map keeps its 5 kB root node, which is an eighth of a simulated member's
             // memory.

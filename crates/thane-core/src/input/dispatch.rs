@@ -146,6 +146,7 @@ impl Node {
                 self.expect_join(now, Duration::from_millis(timeout_ms));
             }
             ExtendedInput::Log(command) => self.input(now, |node| node.command_log(command)),
+            ExtendedInput::AllowCallers { connections } => self.allow_callers(now, connections),
             ExtendedInput::StreamProgress { stream } => {
                 self.handle_stream_progress(now, StreamId(stream));
             }

@@ -41,11 +41,17 @@ pub enum ExtendedInput {
     },
     /// Changes what the node knows about its [log](crate::cluster_log).
     Log(crate::cluster_log::LogCommand),
+    /// Lets other members keep this many connections open for their calls, in addition to the 256
+    /// that every node allows. A voter needs up to two for each member.
+    AllowCallers {
+        /// The number of additional connections.
+        connections: u32,
+    },
 }
 
 // Recordings contain these numbers, so they must never change.
 wire! {
-    enum ExtendedInput { 64 ExpectJoin { timeout_ms }, 65 StreamProgress { stream }, 66 LimitTopicMemory { bytes }, 67 Log(command) }
+    enum ExtendedInput { 64 ExpectJoin { timeout_ms }, 65 StreamProgress { stream }, 66 LimitTopicMemory { bytes }, 67 Log(command), 68 AllowCallers { connections } }
 }
 
 impl ExtendedInput {
@@ -62,6 +68,7 @@ impl ExtendedInput {
         match self {
             Self::ExpectJoin { timeout_ms } => format!("expect a join within {timeout_ms} ms"),
             Self::StreamProgress { stream } => format!("stream {stream} is still sending"),
+            Self::AllowCallers { connections } => format!("allow {connections} more callers"),
             Self::Log(command) => format!("Raft log: {command:?}"),
             Self::LimitTopicMemory { bytes } => format!("limit topics to {bytes} bytes"),
         }

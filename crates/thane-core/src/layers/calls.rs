@@ -8,6 +8,7 @@
 //! [`Notification`].
 
 mod callers;
+mod inbound;
 mod reconnect;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,14 +19,17 @@ use bytes::Bytes;
 use thane_wire::wire::{self, Byte, Last, wire};
 use thane_wire::{CollectExt, DecodeError};
 
+use self::inbound::Inbound;
 pub use self::reconnect::Reconnect;
 use self::reconnect::{Attempts, InternalCommand};
+use crate::api::notice::Level;
 use crate::api::output::StreamId;
 #[allow(deprecated, reason = "applications may still use it")]
 pub use crate::compat::v0_1_2::DEFER_TO_VOTERS;
 use crate::layer::{Layer, LayerContext, Refused, Talk};
 use crate::layers::command::{self, execute_any};
 use crate::trust::grant::Role;
+use crate::util::time::Time;
 use crate::{Error, config};
 
 /// The layer's number.
@@ -41,9 +45,13 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// A keep-alive ping is an empty call to this service, which every member rejects immediately.
 const PING_SERVICE: u8 = 0;
 const PING_ID: u64 = u64::MAX;
-/// Maximum number of streams that peers may keep open to this node. Any further stream is closed
-/// after one response.
-const INBOUND_STREAMS_MAX: usize = 256;
+/// The services that voters offer to members, one for each Raft group.
+const VOTER_SERVICES: RangeInclusive<u8> = 1..=8;
+/// How long a line to one of them stays open without calls. It spans the renewals of a lease of up
+/// to a minute, each of which would otherwise cost the leader a handshake.
+const VOTER_LINE_TTL: Duration = Duration::from_secs(35);
+/// Such a line needs no ping while responses are this recent. Members poll more often.
+const RESPONSE_FRESH: Duration = Duration::from_secs(2);
 /// The built-in services, which require a caller that can sign to prove its identity.
 const OWN_SERVICES: RangeInclusive<u8> = 1..=31;
 
@@ -126,14 +134,22 @@ pub struct Calls {
     lines: BTreeMap<(String, u8), StreamId>,
     /// Outstanding calls, by stream.
     waiting: BTreeMap<StreamId, BTreeSet<u64>>,
-    /// Incoming streams, each with the caller's name once it has been authenticated.
-    inbound: BTreeMap<StreamId, Option<String>>,
+    inbound: Inbound,
+    /// The lines to [`VOTER_SERVICES`].
+    to_voters: BTreeMap<StreamId, VoterLine>,
     /// Lines without a call since the last check.
     quiet: BTreeSet<StreamId>,
-    /// Lines with outstanding calls whose last keep-alive ping has had no response.
+    /// Lines whose last keep-alive ping has had no response.
     silent: BTreeSet<StreamId>,
     looks: bool,
     reconnects: Attempts,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct VoterLine {
+    called: Time,
+    /// When the line was opened, or last had a response.
+    heard: Time,
 }
 
 /// The former name of [`Notification`].
@@ -232,6 +248,9 @@ impl Calls {
             match cx.answer(*stream, &said(Bytes::new())) {
                 Ok(()) => {
                     self.quiet.remove(stream);
+                    if let Some(line) = self.to_voters.get_mut(stream) {
+                        line.called = cx.now();
+                    }
                     self.waiting.entry(*stream).or_default().insert(id);
                     return Ok(());
                 }
@@ -248,13 +267,20 @@ impl Calls {
         };
         let stream = cx.open(&key.0, &said(proof))?;
         self.lines.insert(key, stream);
+        if VOTER_SERVICES.contains(&service) {
+            let line = VoterLine {
+                called: cx.now(),
+                heard: cx.now(),
+            };
+            self.to_voters.insert(stream, line);
+        }
         self.waiting.entry(stream).or_default().insert(id);
         Ok(())
     }
 
     /// Checks that the caller may use this service on this stream.
     fn check(
-        &mut self,
+        &self,
         cx: &mut LayerContext<'_>,
         stream: StreamId,
         service: u8,
@@ -266,13 +292,55 @@ impl Calls {
                 cx.own_name()
             )));
         }
-        let caller = self.inbound.entry(stream).or_default();
-        if !OWN_SERVICES.contains(&service) || caller.as_deref() == Some(by) {
+        if !OWN_SERVICES.contains(&service) || self.inbound.caller(stream) == Some(by) {
             return Ok(());
         }
-        callers::check_caller(cx, stream, by, proof)?;
-        *caller = Some(by.to_owned());
-        Ok(())
+        callers::check_caller(cx, stream, by, proof)
+    }
+
+    /// Returns whether there is room for a call that has passed the [check](Self::check).
+    fn admit(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        service: u8,
+        by: &str,
+    ) -> bool {
+        let is_proven = OWN_SERVICES.contains(&service);
+        let kept_max = kept_max(cx);
+        let is_voter = || is_proven && callers::voters(cx).iter().any(|voter| voter == by);
+        let is_admitted = self.inbound.admit(stream, kept_max, is_voter);
+        if is_proven {
+            self.inbound.set_caller(stream, by);
+        }
+        is_admitted
+    }
+
+    fn close_over_limit(&mut self, cx: &mut LayerContext<'_>, stream: StreamId) {
+        let limit = kept_max(cx);
+        cx.close(stream);
+        self.inbound.remove(stream);
+        cx.counters().streams_refused += 1;
+        cx.notice(Level::Warn, "callers_over_limit", || {
+            format!(
+                "closed a member's connection, because {limit} are already open for calls; raise \
+                 this agent's open file limit (ulimit -Hn, LimitNOFILE)"
+            )
+        });
+    }
+
+    /// Whether a line needs a ping: to find out if it has stalled, or to keep it from timing out.
+    fn needs_ping(&self, cx: &LayerContext<'_>, stream: StreamId) -> bool {
+        let is_waiting = self.waiting.get(&stream).is_some_and(|ids| !ids.is_empty());
+        let Some(line) = self.to_voters.get(&stream) else {
+            return is_waiting;
+        };
+        let silence = cx.now().since(line.heard);
+        if is_waiting {
+            silence >= RESPONSE_FRESH
+        } else {
+            silence >= cx.config().tcp_timeout / 2
+        }
     }
 
     fn schedule_keep_alive(&mut self, cx: &mut LayerContext<'_>) {
@@ -282,7 +350,8 @@ impl Calls {
     }
 
     fn over(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, status: Status) {
-        self.inbound.remove(&stream);
+        self.inbound.remove(stream);
+        self.to_voters.remove(&stream);
         self.lines.retain(|_, open| *open != stream);
         for id in self.waiting.remove(&stream).unwrap_or_default() {
             cx.tell_owned(wire::encode(&Notification::Ended {
@@ -292,6 +361,10 @@ impl Calls {
             }));
         }
     }
+}
+
+fn kept_max(cx: &LayerContext<'_>) -> usize {
+    inbound::KEPT_MAX + cx.cx.extra_callers
 }
 
 /// The member at the other end of an outgoing stream.
@@ -339,11 +412,8 @@ impl command::Command for Command {
                 let stream = StreamId(stream);
                 // A caller that has closed the stream retries its request.
                 _ = cx.answer(stream, &wire::encode(&Message::Answer { id, status, body }));
-                if calls.inbound.len() > INBOUND_STREAMS_MAX
-                    && calls.inbound.range(..stream).count() >= INBOUND_STREAMS_MAX
-                {
-                    cx.close(stream);
-                    calls.inbound.remove(&stream);
+                if calls.inbound.is_guest(stream) {
+                    calls.close_over_limit(cx, stream);
                 }
             }
         }
@@ -370,8 +440,11 @@ impl Layer for Calls {
     fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
         self.looks = false;
         self.reconnects.retain_rejections(|name| cx.is_live(name));
-        let is_in_use =
-            |stream: &StreamId| self.waiting.get(stream).is_some_and(|ids| !ids.is_empty());
+        let is_in_use = |stream: &StreamId| {
+            let is_recent = |line: &VoterLine| cx.now().since(line.called) < VOTER_LINE_TTL;
+            self.waiting.get(stream).is_some_and(|ids| !ids.is_empty())
+                || self.to_voters.get(stream).is_some_and(is_recent)
+        };
         let unused: Vec<_> = self
             .quiet
             .iter()
@@ -389,8 +462,7 @@ impl Layer for Calls {
         // If the peer is alive and merely slow, its response to the ping keeps the stream open.
         let ping = ping(&cx.own_name());
         for stream in self.lines.values().copied() {
-            let is_waiting = self.waiting.get(&stream).is_some_and(|ids| !ids.is_empty());
-            if is_waiting && cx.answer(stream, &ping).is_ok() {
+            if self.needs_ping(cx, stream) && cx.answer(stream, &ping).is_ok() {
                 self.silent.insert(stream);
             }
         }
@@ -437,8 +509,17 @@ impl Layer for Calls {
                     // new stream. Its first call may have arrived before this member had learned of
                     // the caller.
                     cx.close(stream);
-                    self.inbound.remove(&stream);
+                    self.inbound.remove(stream);
                     return cx.drop_message("call_not_proven", || format!("refused a call: {why}"));
+                }
+                if !self.admit(cx, stream, service, &by) {
+                    let busy = Message::Answer {
+                        id,
+                        status: Status::Busy,
+                        body: Bytes::new(),
+                    };
+                    _ = cx.answer(stream, &wire::encode(&busy));
+                    return self.close_over_limit(cx, stream);
                 }
                 let called = Notification::Called {
                     stream: stream.0,
@@ -451,6 +532,9 @@ impl Layer for Calls {
             }
             Some(Message::Answer { id, status, body }) => {
                 self.silent.remove(&stream);
+                if let Some(line) = self.to_voters.get_mut(&stream) {
+                    line.heard = cx.now();
+                }
                 if status == Status::Answered {
                     self.reconnects
                         .retain_rejections(|name| callee(&self.lines, stream) != Some(name));

@@ -47,12 +47,14 @@
 mod backup;
 mod capacity;
 mod command;
+mod coverage;
 mod epochs;
 #[cfg(test)]
 mod golden;
 pub mod limits;
 mod pair;
 mod pairs;
+mod partial;
 mod session;
 mod snapshot;
 #[cfg(test)]
@@ -67,11 +69,16 @@ use bytes::Bytes;
 
 pub use self::backup::KeysBackup;
 pub use self::command::{Check, Command, Outcome, Refusal, Step, Why};
+#[doc(hidden)]
+pub use self::coverage::{Coverage, Part};
 use self::epochs::Epochs;
 pub use self::epochs::{Epoch, Position};
 pub use self::pair::{Holder, Pair};
 #[doc(hidden)]
 pub use self::pairs::{Comparison, Pairs};
+#[doc(hidden)]
+pub use self::partial::Summary;
+use self::partial::Totals;
 pub use self::session::{LockDelay, NoSessionId, OnEnd, Session, SessionId};
 #[doc(hidden)]
 pub use self::snapshot::SnapshotDecoder;
@@ -93,6 +100,10 @@ pub struct ConsistentStore {
     capacity: u64,
     /// Whether a replica with those limits would have come to a different state.
     has_outgrown_fixed_limits: bool,
+    /// The size of the full store, if this one is [partial].
+    totals: Option<Totals>,
+    /// The parts that may be read, unless all may.
+    coverage: Option<Arc<Coverage>>,
 }
 
 /// The effects of applying a command.
@@ -266,11 +277,13 @@ impl ConsistentStore {
 
     /// Returns a key's value and lock holder.
     pub fn get(&self, key: &str) -> Option<&Pair> {
+        self.assert_key(key);
         self.pairs.get(key)
     }
 
     /// Returns the pairs whose key has this prefix, in key order, starting after the key `after`.
     pub fn list<'a>(&'a self, prefix: &str, after: Option<&str>) -> impl Iterator<Item = &'a Pair> {
+        self.assert_prefix(prefix);
         let begin = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
@@ -282,27 +295,32 @@ impl ConsistentStore {
 
     /// All sessions.
     pub fn sessions(&self) -> impl Iterator<Item = (SessionId, &Session)> {
+        self.assert_part(|| Part::Sessions);
         self.sessions.iter().map(|(id, session)| (*id, session))
     }
 
     /// Returns a session, unless it has ended.
     pub fn session(&self, id: SessionId) -> Option<&Session> {
+        self.assert_session(id);
         self.sessions.get(&id)
     }
 
     /// Returns the locks that cannot be acquired yet because their holder was lost.
     pub fn delays(&self) -> impl Iterator<Item = (&Arc<str>, &LockDelay)> {
+        self.assert_prefix("");
         self.delays.iter()
     }
 
     /// Returns whether a lock delay prevents this lock from being acquired.
     pub fn is_delayed(&self, key: &str) -> bool {
+        self.assert_key(key);
         self.delays.contains_key(key)
     }
 
     /// The number of keys.
     pub fn len(&self) -> usize {
-        self.pairs.len()
+        self.totals
+            .map_or(self.pairs.len(), |totals| totals.keys as usize)
     }
 
     /// Whether there are no keys.
@@ -312,12 +330,16 @@ impl ConsistentStore {
 
     /// The size of all keys and values, each with an overhead of [`limits::PAIR_COST`].
     pub const fn bytes(&self) -> usize {
-        self.pairs.bytes()
+        match self.totals {
+            Some(totals) => totals.bytes as usize,
+            None => self.pairs.bytes(),
+        }
     }
 
     /// All pairs. A long read clones them first, so that it does not block updates.
     #[doc(hidden)]
-    pub const fn pairs(&self) -> &Pairs {
+    pub fn pairs(&self) -> &Pairs {
+        self.assert_prefix("");
         &self.pairs
     }
 

@@ -18,7 +18,6 @@ use crate::node::serf::keys::PERSISTING_MAX;
 use crate::node::serf::lost::LOST_PER_ROUND_MAX;
 use crate::node::serf::queries::{ASKED_MAX, QUERIES_REMEMBERED_MAX, UNANSWERED_MAX};
 use crate::node::serf::user_events::EVENT_BUFFER_BYTES_MAX;
-use crate::node::streams::INBOUND_STREAMS_MAX;
 use crate::snapshot::LOST_MAX;
 use crate::util::member_id::MEMBERS_MAX;
 
@@ -79,8 +78,8 @@ impl Node {
             ("queued queries", self.cx.queries.len(), surge),
             (
                 "inbound streams",
-                self.inbound_streams(),
-                INBOUND_STREAMS_MAX,
+                self.cx.inbound_streams,
+                self.inbound_streams_max(),
             ),
             ("tunnels", self.cx.tunnels.open.len(), TUNNELS_MAX),
             ("pings relayed for others", relayed, RELAYED_PINGS_MAX),

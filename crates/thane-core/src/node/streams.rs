@@ -28,8 +28,12 @@ use crate::node::identities::handshake;
 use crate::util::encoded;
 
 /// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a
-/// large cluster that starts all at once sees more than that, and streams are cheap here.
+/// large cluster that starts all at once sees more than that, and streams are cheap here. The
+/// [additional callers](crate::ExtendedInput::AllowCallers) raise it.
 pub(crate) const INBOUND_STREAMS_MAX: usize = 512;
+/// Streams beyond that limit that only the voters' addresses may open. Five voters with eight groups
+/// use 64.
+const VOTERS_RESERVE: usize = 64;
 /// How an HTTP request can begin. HTTP/2 begins with `PRI`.
 const HTTP_METHODS: &str = "GET HEAD POST PUT DELETE OPTIONS PATCH CONNECT PRI ";
 
@@ -115,23 +119,34 @@ impl Node {
 
     // ---- inbound ----
 
-    pub(super) fn inbound_streams(&self) -> usize {
-        self.cx
-            .streams
-            .values()
-            .filter(|stream| stream.purpose == Purpose::Inbound)
-            .count()
+    /// Maximum number of inbound streams, including the reserve.
+    pub(super) const fn inbound_streams_max(&self) -> usize {
+        INBOUND_STREAMS_MAX + self.cx.extra_callers + VOTERS_RESERVE
+    }
+
+    fn has_room_for(&self, from: SocketAddr) -> bool {
+        let room = self
+            .inbound_streams_max()
+            .saturating_sub(self.cx.inbound_streams);
+        room > VOTERS_RESERVE || room > 0 && self.is_address_of_voter(from.ip().to_canonical())
+    }
+
+    fn is_address_of_voter(&self, ip: IpAddr) -> bool {
+        let voters = raft_log::active_voters(&self.cx, &self.layers);
+        let mut listed = voters.iter().filter_map(|name| self.cx.table.find(name));
+        listed.any(|id| id != self.cx.own && self.cx.table[id].reached_at().ip() == ip)
     }
 
     pub(super) fn stream_accepted(&mut self, from: SocketAddr) -> Option<StreamId> {
-        if self.inbound_streams() >= INBOUND_STREAMS_MAX {
+        if !self.has_room_for(from) {
+            let open = self.cx.inbound_streams;
             self.cx.counters.streams_refused += 1;
             self.cx.notice(
                 Level::Warn,
                 Subsystem::Memberlist,
                 "stream_refused",
                 None,
-                || format!("refused a stream from {from}: {INBOUND_STREAMS_MAX} are already open"),
+                || format!("refused a stream from {from}: {open} are already open"),
             );
             return None;
         }

@@ -42,7 +42,7 @@ impl Node {
             },
         );
         self.cx.tunnels.sender = None;
-        if self.cx.streams.len() > KEPT_STREAMS_MAX && self.inbound_streams() > KEPT_STREAMS_MAX {
+        if self.cx.inbound_streams > KEPT_STREAMS_MAX + self.cx.extra_callers {
             self.cx.drop_stream(stream);
         }
     }

@@ -1,4 +1,17 @@
-//! The limit on open files, and the share of it that HTTP clients may use.
+//! The limit on open files, and how it is divided.
+//!
+//! | use | files |
+//! | --- | --: |
+//! | HTTP clients | 12,288 |
+//! | health checks | 576 |
+//! | RPC clients | 272 |
+//! | DNS clients | 256 |
+//! | streams from other members, with the voters' reserve | 576 |
+//! | streams between cells | 640 |
+//! | outgoing streams, handlers and storage | the remaining 752 of the [reserve](RESERVE) |
+//! | further members that call this agent, which matters on a voter | 1,024 of the reserve, and up to 15,360 |
+//!
+//! With a lower limit, the last row shrinks first, and then the first.
 
 use thane_http::Limits;
 use tracing::warn;
@@ -6,15 +19,34 @@ use tracing::warn;
 /// File descriptors that HTTP clients must leave for gossip streams, checks, DNS, the RPC, handlers
 /// and the data directory.
 const RESERVE: usize = 4096;
+/// The part of the reserve that members' calls may use.
+const MEMBERS_IN_RESERVE: usize = 1024;
+/// Maximum number of further connections for those calls. A member has up to two to each voter, so
+/// this is enough for 8,000 members even when they all use the same one.
+const MEMBERS_MAX: usize = 16_384;
 
 /// The maximum number of files that this process may open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FileLimit(usize);
 
 impl FileLimit {
-    /// The smallest file limit that does not force the agent to lower its other limits.
+    /// The smallest file limit that does not lower the limit on HTTP connections.
     fn sufficient() -> usize {
         Limits::default().connections + RESERVE
+    }
+
+    /// The file limit above which the agent has no use for more.
+    fn wanted() -> usize {
+        Self::sufficient() + MEMBERS_MAX
+    }
+
+    /// The number of connections that other members may keep open for calls, beyond the 256 that
+    /// every node allows.
+    pub(super) fn for_members(self) -> u32 {
+        let reserve = RESERVE.min(self.0 / 2);
+        let in_reserve = reserve.saturating_sub(RESERVE - MEMBERS_IN_RESERVE);
+        let spare = self.0.saturating_sub(Self::sufficient());
+        spare.saturating_add(in_reserve).min(MEMBERS_MAX) as u32
     }
 
     /// Raises the soft limit as far as the agent needs and the hard limit allows. It never lowers
@@ -29,7 +61,7 @@ impl FileLimit {
 
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         let mut soft = current.unwrap_or(u64::MAX);
-        let wanted = maximum.unwrap_or(u64::MAX).min(Self::sufficient() as u64);
+        let wanted = maximum.unwrap_or(u64::MAX).min(Self::wanted() as u64);
         if soft < wanted {
             match setrlimit(
                 Resource::Nofile,
@@ -79,6 +111,20 @@ impl FileLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn members_get_only_what_the_other_limits_leave() {
+        for (files, expected) in [
+            (1024, 0),
+            (8192, 1024),
+            (16_384, 1024),
+            (20_000, 4640),
+            (32_768, 16_384),
+            (usize::MAX, 16_384),
+        ] {
+            assert_eq!(FileLimit(files).for_members(), expected, "{files} files");
+        }
+    }
 
     #[test]
     fn http_clients_never_get_the_reserve() {

@@ -356,6 +356,12 @@ impl Serving {
             agent.node.clone(),
             registry.clone(),
         ));
+        // Consul's API does this itself if it has sessions. Voters must do it in any case, because
+        // other agents may not have a full replica.
+        if !serves_http || serving.keys != KeysFrom::Order {
+            let queries = agent.node.services().prepared_queries();
+            servers.spawn(queries.run_upkeep_with_full_replica());
+        }
         if settings.data_dir.is_none() {
             let registry = registry.clone();
             let agent = Arc::clone(agent);

@@ -72,6 +72,8 @@ pub(super) struct Settings {
     pub(super) record: Option<(PathBuf, Option<u64>)>,
     /// The memory budget of the topics in bytes, if that is not the default.
     pub(super) topic_memory: Option<u64>,
+    /// `None` if the first use of consistent keys loads all of them.
+    pub(super) keep_prefixes: Option<Vec<String>>,
     pub(super) handlers: Vec<HandlerSpec>,
     /// Maximum run time of a handler script, or `None` for no limit.
     pub(super) handler_timeout: Option<Duration>,
@@ -269,6 +271,7 @@ impl Settings {
             record: own_files
                 .record
                 .map(|path| (path, mebibytes(config.int(keys::RECORD_LIMIT)))),
+            keep_prefixes: config.list_if_set(keys::KEEP_PREFIXES).map(<[_]>::to_vec),
             topic_memory: mebibytes(config.int(keys::TOPIC_MEMORY)),
             handlers,
             handler_timeout: span(&config, keys::EVENT_HANDLER_TIMEOUT)?

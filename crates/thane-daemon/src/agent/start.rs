@@ -106,6 +106,10 @@ pub(super) async fn start(
     info!(target: "agent", "{title} starting");
     let failed = |reason| anyhow!("Failed to start the {title}: {reason}");
     let (node, events) = start_node(settings, place, tags).await.map_err(failed)?;
+    node.allow_callers(files.for_members()).await;
+    if let Some(prefixes) = &settings.keep_prefixes {
+        node.keep_consistent_prefixes(prefixes);
+    }
     let access = or_shut_down(
         &node,
         AccessControl::start(&settings.access, token, &node).await,

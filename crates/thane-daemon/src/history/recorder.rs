@@ -523,7 +523,12 @@ impl Recorder {
                 self.record_session(session, now);
             }
         }
-        self.has_replica |= node.consistent_freshness() == Some(Freshness::Current);
+        self.has_replica = match node.consistent_freshness() {
+            Some(Freshness::Current) => true,
+            Some(Freshness::Stale { .. }) => self.has_replica,
+            // A partial replica never replays anything.
+            Some(Freshness::Loading) | None => node.loaded_consistent_parts().is_some(),
+        };
         if let Some(leader) = node.last_known_leader() {
             self.record_if_new(Kind::Leader, &Subject::member(&leader), now);
         }

@@ -309,7 +309,7 @@ async fn acquire(
     {
         LockTaken { fence: 0, .. } => Err(lock_held(&name).into()),
         LockTaken { fence, .. } => {
-            context.backend.acquired.add(session_id(session)?, &name);
+            context.backend.lock_acquired(session_id(session)?, &name);
             document(&AcquiredLock {
                 name: &name,
                 session,
@@ -364,7 +364,7 @@ async fn release(
         .await;
     let is_denied = |error: &Error| error.kind() == ErrorKind::Denied;
     if was_acquired && released.as_ref().is_err_and(is_denied) {
-        context.backend.acquired.add(session, &name);
+        context.backend.lock_acquired(session, &name);
     }
     released?;
     done()

@@ -63,6 +63,7 @@ fn write_consistent(text: &mut Text, usage: &ConsistentUsage) {
         locks,
         waiters,
         delays,
+        is_partial,
     } = *usage;
     let help = "Revision of the last command that this agent's replica of the consistent keys has \
                 applied.";
@@ -93,6 +94,13 @@ fn write_consistent(text: &mut Text, usage: &ConsistentUsage) {
             "Number of open sessions at which new sessions are rejected.",
             SESSIONS_MAX,
         ),
+    ] {
+        text.gauge(name, help, value);
+    }
+    if is_partial {
+        return;
+    }
+    for (name, help, value) in [
         (
             "thane_locks_held",
             "Locks that are held in the cluster, including keys acquired through Consul's API.",

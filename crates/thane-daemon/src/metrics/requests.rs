@@ -123,6 +123,12 @@ impl Observer for HttpRequests {
     }
 
     fn refused(&self, refusal: Refusal) {
+        if matches!(
+            refusal,
+            Refusal::Connections | Refusal::ConnectionsPerAddress
+        ) {
+            crate::drop_counters::HTTP_CLIENTS.count();
+        }
         *lock(&self.0).refusals.entry(refusal).or_default() += 1;
     }
 }

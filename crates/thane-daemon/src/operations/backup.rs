@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::blocking::spawn_blocking;
-use thane::consistent::ConsistentKv;
+use thane::consistent::{ConsistentKv, Part};
 use thane::kv::Kv;
 use thane::topics::authority::{Reply, Request};
 use thane::{Error, ErrorKind, Node};
@@ -96,19 +96,19 @@ impl Operation for OpenNode {
     }
 }
 
-/// Returns the consistent keys, once they are as current as requested.
-pub(super) struct OpenConsistentKeys(pub(super) Consistency);
+/// Returns these parts of the consistent keys, once they are as current as requested.
+pub(super) struct OpenConsistentKeys(pub(super) Vec<Part>, pub(super) Consistency);
 
 impl Operation for OpenConsistentKeys {
     type Output = ConsistentKv;
     const VIEW: View = View::ConsistentKeys;
 
     fn consistency(&self) -> Consistency {
-        self.0
+        self.1
     }
 
     async fn run(self, cx: Context<'_>) -> Result<ConsistentKv, Error> {
-        Ok(cx.node().consistent_kv().await?)
+        cx.read_parts(&self.0, self.1).await
     }
 }
 

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use thane::access::{Kind, Need};
 use thane::consistent::limits::STEPS_MAX;
-use thane::consistent::{Check, ConsistentError, Pair, SessionId, Step, Why, lock_key};
+use thane::consistent::{
+    Check, ConsistentError, Pair, Part, SessionId, Step, Usage, Why, lock_key,
+};
 use thane::{Error, ErrorKind, Node};
 use thane_api::key_space::check_size;
 use thane_http::admission::Class;
@@ -30,7 +32,17 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// Waits until this agent's replica has every write that was acknowledged before the call.
 pub(super) async fn catch_up(node: &Node) -> Result<(), Error> {
-    Ok(node.consistent_kv().await?.catch_up().await?)
+    let kv = node.consistent_parts(&[], Usage::Client).await?;
+    Ok(kv.catch_up().await?)
+}
+
+/// The part for a request that names either one whole key or a prefix.
+pub(super) fn part(prefix: &str, is_whole: bool) -> Part {
+    if is_whole {
+        Part::Key(prefix.into())
+    } else {
+        Part::Prefix(prefix.into())
+    }
 }
 
 /// Reads one key, or one page of the keys with a prefix.
@@ -47,7 +59,8 @@ impl Operation for ReadConsistentKeys {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let kv = cx.node().consistent_kv().await?;
+        let parts = [part(&self.prefix, self.is_whole)];
+        let kv = cx.read_parts(&parts, self.consistency()).await?;
         if self.is_whole {
             return Ok(kv.get(&self.prefix).iter().map(key).collect());
         }
@@ -91,12 +104,9 @@ impl Operation for ListConsistentKeys<'_> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let pairs = cx
-            .node()
-            .consistent_kv()
-            .await?
-            .pairs(self.prefix)
-            .into_pairs();
+        let parts = [Part::Prefix(self.prefix.into())];
+        let kv = cx.read_parts(&parts, self.consistency).await?;
+        let pairs = kv.pairs(self.prefix).into_pairs();
         let principal = cx.principal.clone();
         Ok(Box::new(
             pairs.filter(move |pair| principal.sees(Kind::Key, &pair.key)),
@@ -198,7 +208,7 @@ async fn checked_steps(edits: Vec<ConsistentEdit>, cx: &Context<'_>) -> Result<V
     for edit in edits {
         steps.push(step(edit)?);
     }
-    let kv = cx.node().consistent_kv().await?;
+    let kv = cx.node().consistent_parts(&[], Usage::Write).await?;
     for step in &steps {
         if let Step::Acquire { session, .. } = step {
             cx.principal

@@ -29,7 +29,9 @@ pub(crate) use self::hidden_keys::warn_of_hidden_keys;
 pub(super) use self::history::SAMPLE_INTERVAL;
 pub(crate) use self::remote::{call_failed, respond_to_examinations};
 pub(crate) use self::replaced::keep_displaced_keys;
-pub(crate) use self::survey::{SURVEYED_MAX, absent_elsewhere, respond_to_surveys, some_peers};
+pub(crate) use self::survey::{
+    SURVEYED_MAX, absent_elsewhere, random_peers, respond_to_surveys, some_peers,
+};
 use super::explain::explain;
 use super::{Backend, Context, Operation, View, order};
 use crate::events::event::rpc_member;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use thane::access::{Kind, Level, Need};
+use thane::consistent::Part;
 use thane::consistent::{Pair, Step};
 use thane::kv::{Entry, Kv, KvEvent, Value, Watch};
 use thane::{CommandError, Error, Freshness};
@@ -216,14 +217,12 @@ impl Caller {
                 Some(self.call_on(store, InspectStore(Kv::freshness)).await?),
             )
         } else {
-            let kv = self
-                .call(OpenConsistentKeys(Consistency::unless_stale(
-                    request.is_stale,
-                )))
-                .await?;
+            let parts = vec![Part::Prefix(request.prefix.as_str().into())];
+            let consistency = Consistency::unless_stale(request.is_stale);
+            let kv = self.call(OpenConsistentKeys(parts, consistency)).await?;
             let freshness = self.call(OpenNode).await?.consistent_freshness();
             let (revision, pairs) =
-                kv.read(|store| (store.revision(), store.pairs().with_prefix(&request.prefix)));
+                kv.read(|store| (store.revision(), store.pairs_with(&request.prefix)));
             let after = request.after.clone();
             let pairs = pairs
                 .into_pairs()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::access::{Kind, Level, Need, Origin, Principal};
-use thane::consistent::ConsistentKv;
+use thane::consistent::{ConsistentKv, Part, Usage};
 use thane::topics::{Ticket, Topic};
 use thane::{CommandError, Error, ErrorCode, Freshness, Node};
 use thane_http::admission::Class;
@@ -353,8 +353,19 @@ impl<'a> Context<'a> {
 
     /// Returns a handle whose first write takes the place that the request got when it arrived.
     pub(super) async fn consistent_kv(&self) -> Result<ConsistentKv, Error> {
-        let kv = self.node().consistent_kv().await?;
+        let kv = self.node().consistent_parts(&[], Usage::Write).await?;
         Ok(kv.with_ticket(self.ticket.clone()))
+    }
+
+    /// Returns a handle that may read these parts. The gate has already waited for a linearizable
+    /// read, and a part never loads at an earlier revision.
+    pub(super) async fn read_parts(
+        &self,
+        parts: &[Part],
+        consistency: Consistency,
+    ) -> Result<ConsistentKv, Error> {
+        let usage = Usage::read(consistency == Consistency::Local);
+        Ok(self.node().consistent_parts(parts, usage).await?)
     }
 
     /// Like [`Context::consistent_kv`], for a topic.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use thane::access::{Kind, Need};
+use thane::consistent::{ConsistentKv, Usage};
 use thane::{Error, Freshness};
 use thane_api::key_space::{KeySpace, is_internal};
 use thane_http::KeysFrom;
@@ -104,27 +105,34 @@ impl Operation for FindKeys {
                 .map_or(Ok(false), |why| Err(Error::unavailable(why)));
         }
         let unreachable = || Error::unavailable("this agent has no contact with the leader");
-        let caught_up = match node.consistent_freshness() {
-            Some(Freshness::Stale { .. }) => Err(unreachable()),
-            _ => timeout(VOTERS_WAIT, Box::pin(super::consistent::catch_up(node)))
-                .await
-                .unwrap_or_else(|_| Err(unreachable())),
+        let parts = [super::consistent::part(&prefix, is_whole)];
+        let catch_up = async {
+            let kv = node.consistent_parts(&parts, Usage::Write).await?;
+            kv.catch_up().await.map(|()| kv)
         };
-        let is_found = node.consistent_kv_if_there().is_some_and(|kv| {
-            kv.read(|store| {
-                let mut pairs = store.list(&prefix, None);
-                if is_whole {
-                    store.get(&prefix).is_some()
-                } else {
-                    pairs.any(|it| it.holder.is_none() && counts(&it.key))
-                }
-            })
+        // The handle keeps the part until it has been searched.
+        let caught_up: Result<ConsistentKv, Error> = match node.consistent_freshness() {
+            Some(Freshness::Stale { .. }) => Err(unreachable()),
+            _ => match timeout(VOTERS_WAIT, Box::pin(catch_up)).await {
+                Ok(result) => result.map_err(Error::from),
+                Err(_late) => Err(unreachable()),
+            },
+        };
+        let is_found = node.peek_consistent_keys(|store| {
+            if !store.covers(&parts[0]) {
+                return false;
+            }
+            if is_whole {
+                return store.get(&prefix).is_some();
+            }
+            let mut pairs = store.list(&prefix, None);
+            pairs.any(|it| it.holder.is_none() && counts(&it.key))
         });
         // A replica that is behind can show that a key exists, but not that it is missing.
-        if is_found {
+        if is_found == Some(true) {
             Ok(true)
         } else {
-            caught_up.map(|()| false)
+            caught_up.map(|_| false)
         }
     }
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 use thane::access::{Kind, Level, Need, Principal};
 use thane::consistent::limits::{LEASE_MS_MAX, NAME_BYTES_MAX};
 use thane::consistent::{
-    Check, ConsistentError, ConsistentKv, ConsistentStore, Lock, LockOptions, OnEnd, Pair, Session,
-    SessionId, Step, Why, is_queue_entry, lock_key, waiters,
+    Check, ConsistentError, ConsistentKv, ConsistentStore, Lock, LockOptions, OnEnd, Pair, Part,
+    Session, SessionId, Step, Usage, Why, is_queue_entry, lock_key, lock_parts, parts_of_locks,
+    waiters,
 };
 use thane::{Error, ErrorCode, ErrorKind};
 use thane_api::documents::locks::{LockDocument, WAIT_MAX};
@@ -63,7 +64,7 @@ impl Operation for OpenSession {
 /// Checks that the caller may renew a session, and returns the keys. The permission depends on the
 /// session.
 async fn authorize_renewal(cx: &Context<'_>, session: SessionId) -> Result<ConsistentKv, Error> {
-    let kv = cx.node().consistent_kv_for_renewals().await?;
+    let kv = cx.node().consistent_kv_for_renewal(session).await?;
     if cx.principal.is_checked() {
         cx.principal
             .require(Need::renew_session(&kv, session, cx.node().name()).await?)?;
@@ -179,11 +180,8 @@ impl Operation for ReadSessions {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        Ok(cx
-            .node()
-            .consistent_kv()
-            .await?
-            .read(|store| sessions(store, cx.principal)))
+        let kv = cx.read_parts(&[Part::Sessions], self.0).await?;
+        Ok(kv.read(|store| sessions(store, cx.principal)))
     }
 }
 
@@ -211,11 +209,8 @@ impl Operation for ListSessions {
             cx.principal
         };
         let read = async {
-            Ok(cx
-                .node()
-                .consistent_kv()
-                .await?
-                .read(|store| sessions(store, principal)))
+            let kv = cx.read_parts(&[Part::Sessions], Consistency::Local).await?;
+            Ok(kv.read(|store| sessions(store, principal)))
         };
         let read = tokio::time::timeout(STATUS_WAIT, read);
         read.await.unwrap_or_else(|_late| Err(loading()))
@@ -270,6 +265,9 @@ impl Operation for TakeLock {
         let key = lock_key(&name);
         check_size(&key, &value)?;
         let kv = cx.consistent_kv().await?;
+        let [lock, queue] = lock_parts(&key);
+        let parts = [lock, queue, Part::Session(session)];
+        let kv = kv.covering(&parts, Usage::Client).await?;
         cx.principal
             .require_session(&kv, session, cx.node().name())
             .await??;
@@ -326,7 +324,7 @@ impl Operation for HoldLock<'_> {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let key = lock_key(self.name);
-        let kv = cx.node().consistent_kv().await?;
+        let kv = cx.read_parts(&lock_parts(&key), self.consistency()).await?;
         check_size(&key, &self.options.value)?;
         let lock = match Box::pin(Lock::acquire_with(cx.node(), self.name, self.options)).await {
             Err(ConsistentError::TimedOut(_)) => return Err(lock_held(self.name)),
@@ -402,8 +400,12 @@ impl Operation for ReadLocks<'_> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let kv = cx.node().consistent_kv().await?;
         let prefix = lock_key("");
+        let parts = match self.name {
+            Some(name) => lock_parts(&lock_key(name)),
+            None => parts_of_locks(&prefix),
+        };
+        let kv = cx.read_parts(&parts, self.consistency).await?;
         Ok(kv.read(|store| {
             let lock = |pair: &Pair| {
                 let name = pair.key.strip_prefix(&*prefix)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::access::{self, Need, Principal};
-use thane::consistent::ConsistentStore;
+use thane::consistent::{ConsistentStore, Part};
 use thane::kv::{Kv, KvEvent};
 use thane::services::InstanceEvent;
 use thane::sync::lock;
@@ -222,9 +222,10 @@ impl Source for AgentSource {
         viewer: Principal,
         prefix: String,
     ) -> BoxFuture<'_, Result<ConsistentView, Error>> {
-        let inspect = InspectConsistentKeys(move |store: &ConsistentStore, viewer: &Principal| {
-            Contents::of(store, viewer, &prefix)
-        });
+        let inspect = InspectConsistentKeys(
+            Part::everything(),
+            move |store: &ConsistentStore, viewer: &Principal| Contents::of(store, viewer, &prefix),
+        );
         Box::pin(async move { Ok(self.call(viewer, inspect).await?.into()) })
     }
 
@@ -235,11 +236,13 @@ impl Source for AgentSource {
     ) -> BoxFuture<'_, Result<Option<ConsistentValue>, Error>> {
         Box::pin(async move {
             viewer.require(Need::read(access::Kind::Key, &key))?;
-            let inspect = InspectConsistentKeys(|store: &ConsistentStore, viewer: &Principal| {
-                store
-                    .get(&key)
-                    .map(|pair| ConsistentValue::of(pair, viewer))
-            });
+            let parts = vec![Part::Key(key.as_str().into())];
+            let inspect =
+                InspectConsistentKeys(parts, |store: &ConsistentStore, viewer: &Principal| {
+                    store
+                        .get(&key)
+                        .map(|pair| ConsistentValue::of(pair, viewer))
+                });
             let found = self.call(viewer, inspect).await?.contents;
             found.ok_or_else(|| {
                 Error::unavailable("This agent has not caught up with the voters yet.")

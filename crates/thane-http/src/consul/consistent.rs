@@ -14,7 +14,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use thane::Freshness;
-use thane::consistent::{ConsistentError, ConsistentKv, ConsistentStore, Scope, Why};
+use thane::consistent::{ConsistentError, ConsistentKv, ConsistentStore, Part, Scope, Usage, Why};
 use tokio::time::{Instant, sleep_until};
 
 pub(super) use self::sessions::{ensure_session_names_node, watch_checks};
@@ -35,13 +35,14 @@ pub(crate) fn routes() -> Router<Api> {
         .merge(transactions::routes())
 }
 
-async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
-    api.node().consistent_kv().await.map_err(undecided)
+async fn keys_of(api: &Api, parts: &[Part], usage: Usage) -> Result<ConsistentKv, ApiError> {
+    let opened = api.node().consistent_parts(parts, usage).await;
+    opened.map_err(undecided)
 }
 
-/// Like [`keys_of`], but the handle's next write takes the request's place.
+/// Returns a handle whose next write takes the request's place.
 async fn keys_to_write(api: &Api, Place(ticket): Place) -> Result<ConsistentKv, ApiError> {
-    Ok(keys_of(api).await?.with_ticket(ticket))
+    Ok(keys_of(api, &[], Usage::Write).await?.with_ticket(ticket))
 }
 
 /// The error for a request on which the voters did not reach a decision. Consul clients recognize
@@ -95,6 +96,10 @@ impl Mode {
         })
     }
 
+    const fn usage(self) -> Usage {
+        Usage::read(matches!(self, Self::Stale { .. }))
+    }
+
     /// Returns the time since the last contact with the leader, if the replica may be read without
     /// confirmation from the leader.
     fn accepts(self, kv: &ConsistentKv) -> Option<Duration> {
@@ -110,17 +115,17 @@ impl Mode {
 ///
 /// The index of a response is the revision of the last change in its scope, as Patroni expects. A
 /// blocking query that is not `stale` fails when the agent loses the leader, because that is how
-/// Consul's clients learn that their lock may be gone.
+/// Consul's clients learn that their lock may be gone. `part` is what the read needs of the scope.
 async fn respond<F: Future<Output = Result<Answer, ApiError>>>(
     api: &Api,
     params: &Params,
-    scope: Scope,
+    (scope, part): (Scope, Part),
     read: impl FnOnce(ConsistentKv) -> F + Send,
 ) -> Reply {
     let known = blocking::known_index(params)?;
     let mode = Mode::read(params)?;
     let until = Instant::now() + with_spread(blocking::wait(params)?);
-    let kv = keys_of(api).await?;
+    let kv = keys_of(api, &[part], mode.usage()).await?;
     let mut changes = (known > 0).then(|| kv.changes(scope.clone()));
     let mut is_confirmed = false;
     loop {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::consistent::{Command, Holder, SessionId, Step, Why};
+use thane_core::consistent::{Command, Holder, Part, SessionId, Step, Why};
 use thane_core::{Error, ErrorCode, ErrorKind};
 use tokio::time::Instant;
 
 use super::contender::{Action, Contender, Purpose};
 use super::renewal::no_session;
-use super::{Changes, ConsistentError, ConsistentKv, Scope};
+use super::{Changes, ConsistentError, ConsistentKv, Scope, Usage, lock_parts};
 
 /// The delay before retrying a request that the voters did not decide.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
@@ -41,9 +41,10 @@ impl ConsistentKv {
         wait: Option<Duration>,
     ) -> Result<Holder, ConsistentError> {
         let deadline = wait.and_then(deadline_after);
+        let kv = self.covering_lock(&key, session, deadline).await?;
         let contender = Contender::new(key, session, value, deadline);
         let mut attempt = Attempt {
-            kv: self,
+            kv: &kv,
             contender,
             watched: None,
             removal: None,
@@ -95,6 +96,28 @@ impl ConsistentKv {
                     attempt.contender.failed();
                     self.node().pause(RETRY).await;
                 }
+            }
+        }
+    }
+
+    /// Returns a handle that may read a lock, its queue and a session. It waits through outages until
+    /// the deadline.
+    async fn covering_lock(
+        &self,
+        key: &Arc<str>,
+        session: SessionId,
+        deadline: Option<Instant>,
+    ) -> Result<Self, ConsistentError> {
+        let [lock, queue] = lock_parts(key);
+        let parts = [lock, queue, Part::Session(session)];
+        loop {
+            let has_time = || deadline.is_none_or(|deadline| Instant::now() < deadline);
+            match self.covering(&parts, Usage::Client).await {
+                Err(error) if is_transient(&error) && has_time() => {
+                    self.give_up_place();
+                    self.node().pause(RETRY).await;
+                }
+                result => return result,
             }
         }
     }

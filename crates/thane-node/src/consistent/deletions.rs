@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use thane_core::consistent::Part;
+
 /// Maximum number of deletions that are remembered individually.
 const KEYS_MAX: usize = 4096;
 /// Maximum number of top-level directories with a separate record of older deletions.
@@ -80,19 +82,48 @@ impl Deletions {
 
     /// Returns a revision at or after the last deletion of a key with this prefix.
     pub(super) fn of_prefix(&self, prefix: &str) -> u64 {
-        let from = |start| (Bound::Included(start), Bound::Unbounded);
-        let keys = self
-            .keys
-            .range::<str, _>(from(prefix))
-            .take_while(|(key, _)| key.starts_with(prefix));
+        let revisions = self.under(prefix).map(|(_, revision)| *revision);
+        revisions.fold(self.forgotten_under(prefix), u64::max)
+    }
+
+    pub(super) fn of_part(&self, part: &Part) -> u64 {
+        match part {
+            Part::Key(key) => self.of_key(key),
+            Part::Prefix(prefix) => self.of_prefix(prefix),
+            _ => 0,
+        }
+    }
+
+    /// Returns a revision after which every deletion of a key with this prefix is remembered.
+    pub(super) fn forgotten_under(&self, prefix: &str) -> u64 {
         let start = directory(prefix).unwrap_or(prefix);
-        let directories = self.directories.range::<str, _>(from(start));
+        let directories = self.directories.range::<str, _>(starting_at(start));
         let directories = directories.take_while(|(name, _)| name.starts_with(start));
-        let revisions = keys
-            .map(|(_, revision)| *revision)
-            .chain(directories.map(|(_, revision)| *revision));
+        let revisions = directories.map(|(_, revision)| *revision);
         revisions.fold(self.elsewhere, u64::max)
     }
+
+    /// Returns the keys of a part that may have been deleted after a revision, in order. For a
+    /// prefix, it leaves out the [forgotten](Self::forgotten_under) ones.
+    pub(super) fn since(&self, part: &Part, since: u64) -> Vec<Arc<str>> {
+        match part {
+            Part::Key(key) if self.of_key(key) > since => vec![Arc::clone(key)],
+            Part::Prefix(prefix) => {
+                let later = self.under(prefix).filter(|(_, at)| **at > since);
+                later.map(|(key, _)| Arc::clone(key)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn under(&self, prefix: &str) -> impl Iterator<Item = (&Arc<str>, &u64)> {
+        let following = self.keys.range::<str, _>(starting_at(prefix));
+        following.take_while(move |(key, _)| key.starts_with(prefix))
+    }
+}
+
+const fn starting_at(start: &str) -> (Bound<&str>, Bound<&str>) {
+    (Bound::Included(start), Bound::Unbounded)
 }
 
 #[cfg(test)]

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use super::acquire::RETRY;
 use super::kv::key;
 use super::lock::acquire;
-use super::{Changes, ConsistentError, ConsistentKv, Lock, LockOptions, Scope};
+use super::{
+    Changes, ConsistentError, ConsistentKv, Lock, LockOptions, Part, Scope, Usage, lock_parts,
+};
 use crate::node::Node;
 use crate::{CommandError, Error};
 
@@ -53,8 +55,9 @@ impl Election {
     /// # Errors
     /// See [`Node::consistent_kv`].
     pub async fn new(node: &Node, name: &str) -> Result<Self, ConsistentError> {
-        let kv = node.consistent_kv().await?;
         let key = key(PREFIX, name);
+        let parts = [Part::Key(Arc::clone(&key))];
+        let kv = node.consistent_parts(&parts, Usage::Client).await?;
         let changes = kv.changes(Scope::Key(key.to_string()));
         Ok(Self { kv, key, changes })
     }
@@ -75,7 +78,9 @@ impl Election {
     /// See [`Lock::acquire_with`].
     pub async fn campaign_with(&self, options: LockOptions) -> Result<Lock, ConsistentError> {
         let deadline = options.deadline();
-        acquire(&self.kv, &self.key, &self.key, options, deadline).await
+        let parts = lock_parts(&self.key);
+        let kv = self.kv.covering(&parts, Usage::Client).await?;
+        acquire(&kv, &self.key, &self.key, options, deadline).await
     }
 
     /// The current leader, according to this member's replica. A node that has stopped knows no

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use thane_core::consistent::{Command, ConsistentStore, Session};
+use thane_core::consistent::{Command, ConsistentStore, Session, SessionId};
 
 use super::queue::Entry;
 
@@ -20,26 +20,28 @@ pub struct EndedSession {
     pub has_expired: bool,
 }
 
+/// Returns the session that a command is about to end, and whether its lease has run out.
+pub(super) fn ended_by(command: &Bytes, store: &ConsistentStore) -> Option<(SessionId, bool)> {
+    match Command::ending_in(command)? {
+        Command::Expire { session, renewed } => {
+            (store.session(session)?.renewed == renewed).then_some((session, true))
+        }
+        Command::End(session) => Some((session, false)),
+        _ => None,
+    }
+}
+
 impl EndedSession {
-    /// Returns the session that a command is about to end.
-    pub(super) fn by(command: &Bytes, store: &ConsistentStore) -> Option<Self> {
-        let (id, renewed) = match Command::ending_in(command)? {
-            Command::Expire { session, renewed } => (session, Some(renewed)),
-            Command::End(session) => (session, None),
-            _ => return None,
-        };
+    /// Describes a session that is about to end, unless its holder has clearly ended it.
+    pub(super) fn of(store: &ConsistentStore, id: SessionId, has_expired: bool) -> Option<Self> {
         let session = store.session(id)?;
-        renewed
-            .map_or(!session.checks.is_empty(), |renewed| {
-                renewed == session.renewed
-            })
-            .then(|| Self {
-                session: session.clone(),
-                lock: store
-                    .locks_of(id)
-                    .find(|key| store.get(key).and_then(Entry::of).is_none())
-                    .cloned(),
-                has_expired: renewed.is_some(),
-            })
+        (has_expired || !session.checks.is_empty()).then(|| Self {
+            session: session.clone(),
+            lock: store
+                .locks_of(id)
+                .find(|key| store.get(key).and_then(Entry::of).is_none())
+                .cloned(),
+            has_expired,
+        })
     }
 }

@@ -1,33 +1,36 @@
 //! Connects a node to its [`View`], which starts on first use.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::consistent::Part;
 use thane_core::{Capabilities, CommandError, Error, ErrorKind, Freshness, Status, calls};
 use thane_wire::CollectExt;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use super::{ConsistentError, Lane, Link, Replica, View};
+use super::{ConsistentError, ConsistentKv, Lane, Link, Replica, View};
 use crate::calls::CallError;
 use crate::driver::Registry;
 use crate::driver::events::Marks;
-use crate::member_watch::NOT_JOINED;
 use crate::node::{Inner, Node};
 use crate::sync::{read_lock, write_lock};
 use crate::topics::authority::service;
 
 /// Longer than any of the view's timeouts, because the view cancels its own calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a request waits for a replica before it reports that the voters are too old. This is
-/// long enough to notice that the voters have just been upgraded.
-const UPGRADE_NOTICED: Duration = Duration::from_secs(2);
 
 /// The consistent keys of one node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Replicas {
+    started: Instant,
     view: OnceLock<View>,
+    has_view: watch::Sender<bool>,
+    /// Whether clients load only what they use. Otherwise their first use loads all keys.
+    is_partial: AtomicBool,
     /// The last leader that the local voter knew.
     voters_leader: RwLock<Option<String>>,
     displaced: watch::Sender<Option<super::ConsistentStore>>,
@@ -36,10 +39,32 @@ pub(super) struct Replicas {
 }
 
 pub(crate) fn register(registry: &mut Registry) {
-    registry.state(Replicas::default());
+    registry.state(Replicas {
+        started: Instant::now(),
+        view: OnceLock::new(),
+        has_view: watch::Sender::default(),
+        is_partial: AtomicBool::new(false),
+        voters_leader: RwLock::default(),
+        displaced: watch::Sender::default(),
+        provided: RwLock::default(),
+    });
 }
 
 impl Replicas {
+    pub(super) fn view(&self) -> Option<&View> {
+        self.view.get()
+    }
+
+    /// The view, unless nothing uses it.
+    fn active_view(&self) -> Option<&View> {
+        self.view()
+            .filter(|view| view.reported_freshness().is_some())
+    }
+
+    pub(super) fn is_partial(&self) -> bool {
+        self.is_partial.load(Ordering::Relaxed)
+    }
+
     pub(super) fn provided(&self) -> Option<Replica> {
         read_lock(&self.provided).clone()
     }
@@ -59,7 +84,37 @@ impl Node {
     /// Starts replicating the consistent keys, so that the first request does not have to wait for
     /// them to load.
     pub fn load_consistent_keys(&self) {
-        self.view();
+        self.view().load_all();
+    }
+
+    /// Makes this node's replica partial: it holds these prefixes, and whatever its
+    /// [handles](Node::consistent_parts) use. The empty prefix loads a full replica instead. Call this
+    /// before anything uses the keys.
+    #[doc(hidden)]
+    pub fn keep_consistent_prefixes(&self, prefixes: &[String]) {
+        if prefixes.iter().any(String::is_empty) {
+            return self.load_consistent_keys();
+        }
+        let replicas = self.feature::<Replicas>();
+        replicas.is_partial.store(true, Ordering::Relaxed);
+        let parts = prefixes.iter().map(|it| Part::Prefix(it.as_str().into()));
+        if !prefixes.is_empty() {
+            self.view().keep(&parts.collect::<Vec<_>>());
+        }
+    }
+
+    /// Whether this node is [set](Node::keep_consistent_prefixes) to have a partial replica. The
+    /// replica is full anyway on a voter, and with voters of an earlier release.
+    #[doc(hidden)]
+    pub fn wants_partial_replica(&self) -> bool {
+        self.feature::<Replicas>().is_partial()
+    }
+
+    /// The parts that this node's replica has loaded, or `None` if it is full.
+    #[doc(hidden)]
+    pub fn loaded_consistent_parts(&self) -> Option<Vec<Part>> {
+        let view = self.feature::<Replicas>().view();
+        view.map_or(Some(Vec::new()), |view| view.follower().parts())
     }
 
     /// Like [`Node::load_consistent_keys`], for a voter that applies its log to this replica.
@@ -97,10 +152,23 @@ impl Node {
         members.await.unwrap_or_default()
     }
 
-    /// Returns how current this node's replica of the consistent keys is, or `None` if nothing has
-    /// used them on this node.
+    /// Looks up the status of many members in one step. A member that is not listed has `None`.
+    #[doc(hidden)]
+    pub async fn statuses(&self, members: BTreeSet<String>) -> Vec<(String, Option<Status>)> {
+        let statuses = self.read(move |core| {
+            let with_status = |name: String| {
+                let status = core.member(&name).map(|member| member.status);
+                (name, status)
+            };
+            members.into_iter().map(with_status).collect()
+        });
+        statuses.await.unwrap_or_default()
+    }
+
+    /// Returns how current this node's replica of the consistent keys is, or `None` if nothing uses
+    /// them on this node.
     pub fn consistent_freshness(&self) -> Option<Freshness> {
-        self.feature::<Replicas>().view.get().map(View::freshness)
+        self.feature::<Replicas>().view()?.reported_freshness()
     }
 
     /// Returns the name of the leading voter, or `None` if no leader is known to have a quorum or
@@ -120,8 +188,7 @@ impl Node {
     pub fn last_known_leader(&self) -> Option<String> {
         let replicas = self.feature::<Replicas>();
         replicas
-            .view
-            .get()
+            .active_view()
             .map_or_else(|| read_lock(&replicas.voters_leader).clone(), View::leader)
     }
 
@@ -135,59 +202,37 @@ impl Node {
 
     pub(super) fn view(&self) -> &View {
         self.feature::<Replicas>().view.get_or_init(|| {
-            let view = View::new(self.name());
+            let view = View::partial(self.name(), self.feature::<Replicas>().started);
             view.follower().displaced = self.feature::<Replicas>().displaced.clone();
             let replica = view.clone();
             self.track_highest_revision(move || replica.highest_revision());
             let link = NodeLink(Arc::downgrade(&self.inner), self.inner.hub.marks());
             self.inner.runtime.spawn(view.clone().run(link));
+            self.feature::<Replicas>().has_view.send_replace(true);
             view
         })
     }
 
+    /// Whether this node has a full replica that is loaded.
     pub(super) fn has_replica(&self) -> bool {
-        self.consistent_freshness()
-            .is_some_and(Freshness::is_loaded)
-            || self.feature::<Replicas>().provided().is_some()
+        let replicas = self.feature::<Replicas>();
+        let is_complete = |view: &View| view.is_full() && view.covers(&[]);
+        replicas.view().is_some_and(is_complete) || replicas.provided().is_some()
     }
 
-    /// Waits up to `limit` until this node's replica may be read.
-    pub(super) async fn wait_for_replica(&self, limit: Duration) -> Result<(), ConsistentError> {
-        self.ensure_running()?;
-        self.ensure_may_lock()
-            .map_err(|denied| self.layer_error(denied))?;
-        if self.has_replica() {
-            return Ok(());
-        }
-        // Boxed, so that the future of every request stays small.
-        Box::pin(self.load_replica(limit)).await
-    }
-
-    async fn load_replica(&self, limit: Duration) -> Result<(), ConsistentError> {
-        self.ensure_admitted()?;
-        if self.read(|core| core.config().topics).await == Some(false) {
-            let message = "locks and consistent keys are disabled on this node; enable them with \
-                           Builder::locks";
-            return Err(CommandError::Typed(Error::disabled(message)).into());
-        }
-        self.view().hurry();
-        self.within(limit.min(UPGRADE_NOTICED), self.view().loaded())
-            .await;
-        self.within(
-            limit.saturating_sub(UPGRADE_NOTICED),
-            self.view().loaded_or_refused(),
-        )
-        .await;
-        if self.has_replica() {
-            return Ok(());
-        }
-        let problem = match self.missing_authority().await {
-            Some(reason) => Error::unavailable(reason),
-            None if self.awaits_first_join().await => Error::unavailable(NOT_JOINED),
-            None => self.view().problem(),
+    /// Waits until this node has a full replica that is loaded, without starting one. Returns `None`
+    /// if the node stops first.
+    pub(crate) async fn full_replica(&self) -> Option<ConsistentKv> {
+        let loaded = async {
+            let mut has_view = self.feature::<Replicas>().has_view.subscribe();
+            _ = has_view.wait_for(|has_view| *has_view).await;
+            self.view().full().await;
         };
-        let message = format!("the consistent keys are not available yet: {problem}");
-        Err(self.view_error(problem.with_message(message)))
+        tokio::select! {
+            biased;
+            _ = self.stopped() => None,
+            () = loaded => self.consistent_kv_if_there(),
+        }
     }
 
     /// Converts an error from the view. A read changes nothing, so it is never in doubt.
@@ -231,7 +276,9 @@ impl Link for NodeLink {
                 node.call_out_of_band(&voter, service(0), request, CALL_TIMEOUT)
                     .await
             }
-            Lane::Confirm => node.call(&voter, service(0), request, CALL_TIMEOUT).await,
+            Lane::Confirm | Lane::Trial => {
+                node.call(&voter, service(0), request, CALL_TIMEOUT).await
+            }
         }
     }
 

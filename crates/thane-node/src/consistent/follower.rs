@@ -6,16 +6,20 @@
 //! voter while the local voter is catching up or after it has been removed. While the replica
 //! mirrors the local voter's, polls only establish freshness.
 //!
-//! Two requests can be in flight, both to the same voter:
+//! Two requests can be in flight to that voter:
 //!
-//! * A **poll** returns the next commands, or a snapshot. The voter holds it until there is
-//!   something new.
+//! * A **poll** returns the next commands or a snapshot, or an excerpt if the replica is
+//!   [partial](holding). The voter holds it until there is something new.
 //! * A **confirmation** makes the voter ask the leader for the last committed revision, which the
 //!   leader checks with a quorum (Raft's read index). A confirmation ends [`Freshness::Loading`],
 //!   serves all linearizable reads that were waiting when it was sent, and tells a slow voter from
 //!   a dead one.
+//!
+//! A third request may [try](balance) a voter that this member prefers.
 
+mod balance;
 mod download;
+mod holding;
 #[cfg(test)]
 mod tests;
 
@@ -28,7 +32,10 @@ use thane_core::{Error, ErrorKind, Freshness};
 use thane_wire::legacy_errors::voter_refusal;
 use tokio::time::Instant;
 
+use self::balance::Balance;
 use self::download::{Download, Progress};
+use self::holding::Holding;
+use super::partial::{Excerpt, Subscriptions};
 use super::replica::WeakReplica;
 use super::{REPLICA_TIMEOUT, Replica};
 use crate::Backoff;
@@ -79,14 +86,18 @@ const OUTAGE_ROUNDS: u32 = 8;
 const LOCAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(600));
 /// How often the list of voters is refreshed when there are no failures.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
+/// How long an idle follower sleeps. Any request wakes it.
+const IDLE_WAIT: Duration = Duration::from_secs(3600);
 
-/// One of the two concurrent requests.
+/// One of the concurrent requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lane {
     /// Commands and snapshots, which can be large.
     Poll,
     /// Confirmations, which must not queue behind polls.
     Confirm,
+    /// Confirmations that compare the speed of two voters.
+    Trial,
 }
 
 /// The driver's next action.
@@ -119,6 +130,10 @@ pub(super) struct Tickets {
 struct Poll {
     /// The deadline for the voter's response.
     due: Instant,
+    /// Whether the voter may wait for a change.
+    is_held: bool,
+    /// See [`Hints::accepts_stale`].
+    accepts_stale: bool,
     is_probed: bool,
     /// The revision of the replica when the poll was sent.
     after: u64,
@@ -147,22 +162,30 @@ struct Failures {
 #[derive(Debug)]
 pub(super) struct Follower {
     name: String,
+    /// When this member started.
+    started: Instant,
     replica: Replica,
+    holding: Holding,
+    /// When a partial replica last stopped being idle.
+    woken: Instant,
+    /// Until when a stale read waits for the replica to load.
+    stale_until: Option<Instant>,
     /// The replica of the voter on this member.
     local: WeakReplica,
     /// Receives the replica before a snapshot of another history replaces it.
     pub(super) displaced: tokio::sync::watch::Sender<Option<ConsistentStore>>,
     local_backoff: Backoff,
     local_retry_at: Instant,
+    /// In the order in which this member [prefers](balance) them.
     voters: Vec<String>,
     /// When to read the list of voters again.
     review_at: Instant,
     /// The members that the failure detector has marked as unreachable.
     marks: Marks,
     source: Option<String>,
-    /// The position in `voters` of the voter that was last followed (the source). Members start at
-    /// different positions to spread the load.
-    rotation: usize,
+    /// The position in `voters` at which the search for the next source begins.
+    next_voter: usize,
+    balance: Balance,
     failures: Failures,
     paused_since: Option<Instant>,
     wants_reconnect: bool,
@@ -204,7 +227,15 @@ impl Follower {
     pub(super) fn new(name: &str, replica: Replica, now: Instant) -> Self {
         Self {
             name: name.to_owned(),
+            started: now,
+            woken: now,
+            holding: if replica.read(|store| store.coverage().is_some()) {
+                Holding::Partial(Box::default())
+            } else {
+                Holding::Full
+            },
             replica,
+            stale_until: None,
             local: WeakReplica::default(),
             displaced: tokio::sync::watch::Sender::default(),
             local_backoff: LOCAL_BACKOFF,
@@ -213,7 +244,8 @@ impl Follower {
             review_at: now,
             marks: Marks::default(),
             source: None,
-            rotation: thane_wire::gossip::digest(name.as_bytes()) as u16 as usize,
+            next_voter: 0,
+            balance: Balance::new(name),
             failures: Failures::default(),
             paused_since: None,
             wants_reconnect: false,
@@ -241,6 +273,7 @@ impl Follower {
 
     pub(super) fn set_local(&mut self, replica: &Replica) {
         self.local = replica.downgrade();
+        self.load_all();
     }
 
     fn follows_local_voter(&self) -> bool {
@@ -305,10 +338,11 @@ impl Follower {
         self.abandoned_revision
     }
 
-    pub(super) const fn is_in_flight(&self, lane: Lane) -> bool {
+    pub(super) fn is_in_flight(&self, lane: Lane) -> bool {
         match lane {
             Lane::Poll => self.poll.is_some(),
             Lane::Confirm => self.confirming.is_some(),
+            Lane::Trial => self.balance.is_in_flight(),
         }
     }
 
@@ -316,7 +350,9 @@ impl Follower {
     /// in flight may predate the read.
     pub(super) fn start_read(&mut self, now: Instant) -> u64 {
         self.requested = self.issued + 1;
-        self.next_poll = None;
+        if self.subscriptions().is_none() {
+            self.next_poll = None;
+        }
         self.waiting_since.get_or_insert(now);
         self.requested
     }
@@ -330,6 +366,12 @@ impl Follower {
             self.stuck_since.get_or_insert(now);
         }
         self.active_until = now + ACTIVE_FOR;
+        if self.subscriptions().is_some() {
+            if is_behind {
+                self.poll_at_once();
+            }
+            return is_behind;
+        }
         match &mut self.poll {
             Some(poll) if is_behind && poll.due > now => {
                 poll.due = now;
@@ -343,7 +385,12 @@ impl Follower {
         }
     }
 
-    pub(super) fn set_voters(&mut self, voters: Vec<String>, now: Instant) {
+    pub(super) fn set_voters(&mut self, mut voters: Vec<String>, now: Instant) {
+        if voters.contains(&self.name) {
+            // A voter's applications share its keys, which costs nothing.
+            self.load_all();
+        }
+        balance::rank(&self.name, &mut voters);
         self.voters = voters;
         self.review_at = now + REVIEW_INTERVAL;
         let is_settled =
@@ -384,24 +431,43 @@ impl Follower {
         }
     }
 
-    /// Returns the next voter in the rotation. Marked voters are skipped until a voter fails to
-    /// respond in this round.
-    fn next_voter(&mut self) -> String {
+    /// Returns the next voter in this member's order. Marked voters are skipped until a voter fails
+    /// to respond in this round.
+    fn choose_voter(&self) -> String {
         let count = self.voters.len();
-        let is_usable = |step: &usize| {
-            self.failures.has_unreachable
-                || !self
-                    .marks
-                    .contains(self.voters[(self.rotation + step) % count].as_str())
-        };
-        self.rotation += (1..=count).find(is_usable).unwrap_or(1);
-        self.voters[self.rotation % count].clone()
+        let mut following = (0..count).map(|step| &self.voters[(self.next_voter + step) % count]);
+        let is_usable =
+            |voter: &&String| self.failures.has_unreachable || !self.marks.contains(voter.as_str());
+        let first = &self.voters[self.next_voter % count];
+        following.find(is_usable).unwrap_or(first).clone()
+    }
+
+    /// Returns the voter to which the trial of a better source sends its next request.
+    fn next_trial(&mut self, source: &str, now: Instant) -> Option<String> {
+        let is_settled = self.freshness(now) == Freshness::Current
+            && self.download.is_none()
+            && !self.voters.contains(&self.name);
+        let mut above = self.voters.iter().take_while(|voter| *voter != source);
+        let better = above.find(|voter| is_settled && !self.marks.contains(voter.as_str()));
+        self.balance.next(source, better.map(String::as_str), now)
+    }
+
+    fn end_trial(&mut self, result: &Result<Bytes, CallError>, now: Instant) {
+        let answer = result.as_ref().ok().map(Assurance::split);
+        let is_confirmed = matches!(answer, Some(Ok((Answer::Ends(_), Some(_)))));
+        if let Some(voter) = self.balance.receive(is_confirmed, now) {
+            self.switch_to(Some(voter));
+        }
     }
 
     /// Returns the next action. The caller must then cancel requests that are no longer [in
     /// flight](Self::is_in_flight).
     pub(super) fn next(&mut self, now: Instant) -> Action {
         self.expire(now);
+        self.evict(now);
+        if self.is_idle() {
+            return Action::Wait(now + IDLE_WAIT);
+        }
         if mem::take(&mut self.wants_reconnect) {
             return Action::Reconnect(self.voters.clone());
         }
@@ -415,10 +481,11 @@ impl Follower {
         if now >= self.review_at || self.voters.is_empty() {
             return Action::FetchVoters;
         }
-        let voter = self.source.take().unwrap_or_else(|| self.next_voter());
+        let voter = self.source.take().unwrap_or_else(|| self.choose_voter());
         self.source = Some(voter.clone());
         self.next_poll.take_if(|due| *due <= now);
-        if self.poll.is_none() && self.next_poll.is_none() && !self.only_confirms() {
+        let may_poll = !self.only_confirms() || self.wants_stale(now);
+        if self.poll.is_none() && self.next_poll.is_none() && may_poll {
             return Action::Call {
                 lane: Lane::Poll,
                 voter,
@@ -432,6 +499,13 @@ impl Follower {
                 request: self.start_confirmation(now),
             };
         }
+        if let Some(voter) = self.next_trial(&voter, now) {
+            return Action::Call {
+                lane: Lane::Trial,
+                voter,
+                request: self.confirmation_request(),
+            };
+        }
         Action::Wait(
             self.next_deadline(now)
                 .map_or(self.review_at, |deadline| deadline.min(self.review_at)),
@@ -442,6 +516,9 @@ impl Follower {
     pub(super) fn receive(&mut self, lane: Lane, result: Result<Bytes, CallError>, now: Instant) {
         if !self.is_in_flight(lane) {
             return;
+        }
+        if lane == Lane::Trial {
+            return self.end_trial(&result, now);
         }
         let response = match result {
             Ok(response) => response,
@@ -462,8 +539,19 @@ impl Follower {
             }
         };
         let voter = self.source.clone().unwrap_or_default();
+        if let (Lane::Poll, Some(Ok((assurance, excerpt)))) =
+            (lane, Excerpt::in_response(&response))
+        {
+            return self.receive_excerpt(excerpt, assurance, now);
+        }
         let mut hint = None;
         let problem = match (lane, Assurance::split(&response)) {
+            (Lane::Poll, Ok((Answer::Commands(_) | Answer::Snapshot { .. }, _)))
+                if self.subscriptions().is_some() =>
+            {
+                // The voter runs an earlier release, or the parts do not fit into a response.
+                return self.load_all();
+            }
             (Lane::Confirm, Ok((Answer::Ends(ends), assurance))) if !ends.is_empty() => {
                 return self.confirm(ends[0].saturating_sub(1), assurance, now);
             }
@@ -560,63 +648,99 @@ impl Follower {
         Hints {
             replica,
             highest_revision: self.highest_revision,
-            unreachable: None,
             applies_large: true,
             applies_capacity: true,
             can_share: self.can_share(),
-            sessions: Vec::new(),
+            ..Hints::default()
         }
     }
 
     fn start_poll(&mut self, now: Instant) -> Bytes {
-        let position = self.replica.read(ConsistentStore::position);
-        let is_due = self.download.is_some() || position.revision < self.wanted_revision;
-        let due = if is_due { now } else { now + POLL_WAIT };
+        let mut hints = self.hints();
+        hints.accepts_stale = self.wants_stale(now);
+        let mut position = self.replica.read(ConsistentStore::position);
+        let mut is_due = self.download.is_some()
+            || position.revision < self.wanted_revision
+            || hints.accepts_stale;
+        let mut wait = POLL_WAIT;
+        if let Holding::Partial(subscriptions) = &mut self.holding {
+            let mut wanted = subscriptions.request(now);
+            wanted.reader = thane_wire::gossip::digest(self.name.as_bytes()) >> 32;
+            wanted.revision = self.wanted_revision;
+            hints.wanted = Some(wanted);
+            position = subscriptions.position();
+            is_due |= subscriptions.is_urgent();
+            if is_due {
+                wait = Duration::ZERO;
+            }
+        }
         self.poll = Some(Poll {
-            due,
+            due: if is_due { now } else { now + POLL_WAIT },
+            is_held: !is_due,
+            accepts_stale: hints.accepts_stale,
             is_probed: false,
             after: position.revision,
         });
         let follow = || Question::Follow {
             position,
-            wait_ms: POLL_WAIT.as_millis() as u64,
+            wait_ms: wait.as_millis() as u64,
         };
-        self.hints().after(
-            &self
-                .download
-                .as_ref()
-                .map_or_else(follow, Download::next_question),
-        )
+        let download = self.download.as_ref();
+        hints.after(&download.map_or_else(follow, Download::next_question))
     }
 
     fn end_poll(&mut self, assurance: Option<Assurance>, now: Instant) {
-        let Some(Poll { due, .. }) = self.poll.take() else {
+        let Some(poll) = self.poll.take() else {
             return;
         };
-        if now <= due + POLL_GRACE {
+        if now <= poll.due + POLL_GRACE {
             self.poll_timeout.reset();
         }
         self.is_diverged = false;
+        self.finish_replacing(false);
         let revision = self.replica.revision();
         self.highest_revision = self.highest_revision.max(revision);
         self.stuck_since =
             (revision < self.wanted_revision).then(|| self.stuck_since.unwrap_or(now));
-        // Only a confirmation ends loading, because the assurance in a poll response may be older
-        // than the data that this member served before it restarted.
-        if let Some(assurance) = assurance
-            .filter(|assurance| assurance.revision <= revision && self.current_as_of.is_some())
-        {
-            // The response may have waited in a socket while this process was paused.
-            let as_of = now
-                .min(due)
-                .checked_sub(Duration::from_millis(assurance.age_ms));
-            if as_of > self.current_as_of {
-                self.current_as_of = as_of;
-                self.leader = Some(assurance.leader);
+        let is_replacing = matches!(self.holding, Holding::Replacing(_));
+        if let Some(assurance) = assurance.filter(|it| it.revision <= revision && !is_replacing) {
+            self.assure(assurance, poll, now);
+        }
+        self.complete_confirmation(now);
+    }
+
+    /// Updates the freshness with an assurance whose revision the replica has reached.
+    fn assure(&mut self, assurance: Assurance, poll: Poll, now: Instant) {
+        // The response may have waited in a socket while this process was paused.
+        let as_of = now
+            .min(poll.due)
+            .checked_sub(Duration::from_millis(assurance.age_ms));
+        if self.current_as_of.is_none() {
+            // Loading normally ends with a confirmation. A stale read can do without, unless the
+            // assurance may be older than the data that this member served before it restarted.
+            if !poll.accepts_stale {
+                return;
+            }
+            if as_of < Some(self.started) {
+                let problem = "no voter has had a quorum since this agent started";
+                return self.fail(Error::unavailable(problem), None, now);
+            }
+        }
+        if as_of > self.current_as_of {
+            self.current_as_of = as_of;
+            self.leader = Some(assurance.leader);
+            if !poll.accepts_stale {
                 self.failures = Failures::default();
             }
         }
-        self.complete_confirmation(now);
+    }
+
+    /// Forgets the earlier confirmations, because the voters were restored to a different history.
+    fn start_new_history(&mut self) {
+        self.current_as_of = None;
+        self.confirming = None;
+        self.confirmed = None;
+        self.abandoned_revision = mem::take(&mut self.wanted_revision);
     }
 
     fn advance(&mut self, progress: Progress, now: Instant) -> Result<(), Error> {
@@ -644,15 +768,12 @@ impl Follower {
             self.end_poll(None, now);
             return Ok(());
         }
-        if !store.includes(position) {
-            // The voters were restored, so earlier confirmations are about a different history.
+        let is_successor = matches!(self.holding, Holding::Replacing(_)) && position.revision == 0;
+        if !store.includes(position) && !is_successor {
             if !self.replica.read(ConsistentStore::is_empty) {
                 _ = self.displaced.send(Some(self.replica.read(Clone::clone)));
             }
-            self.current_as_of = None;
-            self.confirming = None;
-            self.confirmed = None;
-            self.abandoned_revision = mem::take(&mut self.wanted_revision);
+            self.start_new_history();
         }
         self.replica.install(store);
         self.end_poll(None, now);
@@ -671,7 +792,10 @@ impl Follower {
             .poll
             .is_some_and(|poll| !poll.is_probed && now >= poll.due + POLL_GRACE);
         let is_old = self.age(now).is_none_or(|age| age >= CONFIRM_AFTER);
+        // A failed confirmation would cancel the poll.
+        let is_poll_stale = self.poll.is_some_and(|poll| poll.accepts_stale);
         self.can_confirm()
+            && !is_poll_stale
             && (self.waiting_since.is_some() || is_old || is_poll_late || self.only_confirms())
     }
 
@@ -685,6 +809,10 @@ impl Follower {
             ticket: self.issued,
             sent: now,
         });
+        self.confirmation_request()
+    }
+
+    fn confirmation_request(&self) -> Bytes {
         self.hints().after(&Question::Ends(vec![KEYS_TOPIC]))
     }
 
@@ -695,7 +823,7 @@ impl Follower {
         self.failures = Failures::default();
         if assurance.as_ref().is_some_and(|it| it.is_diverged) {
             self.is_diverged = true;
-            return;
+            return self.poll_at_once();
         }
         self.leader = assurance
             .map(|it| it.leader)
@@ -712,6 +840,7 @@ impl Follower {
         else {
             return;
         };
+        self.finish_replacing(true);
         self.current_as_of = self.current_as_of.max(Some(confirmation.sent));
         self.tickets.confirmed = confirmation.ticket;
         self.restart_waiting(now);
@@ -785,6 +914,8 @@ impl Follower {
     fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let deadlines = [
             self.next_poll,
+            self.balance.deadline(),
+            self.subscriptions().and_then(Subscriptions::deadline),
             self.poll_deadline(),
             self.confirm_deadline(),
             self.poll.map(|poll| poll.due + POLL_GRACE),
@@ -817,6 +948,9 @@ impl Follower {
         let is_poll_lost = is_past(self.poll_deadline());
         if is_poll_lost {
             self.poll_timeout.advance();
+            if let Some(subscriptions) = self.subscriptions_mut() {
+                subscriptions.shrink_pages();
+            }
         }
         if is_poll_lost || is_past(self.confirm_deadline()) {
             self.fail_unreachable("did not respond", now);
@@ -843,7 +977,7 @@ impl Follower {
             .iter()
             .position(|voter| Some(voter) == self.source.as_ref())
         {
-            self.rotation = at;
+            self.next_voter = at + 1;
         }
         let hint = hint.filter(|hint| Some(hint) != self.source.as_ref());
         self.switch_to(hint);
@@ -872,6 +1006,7 @@ impl Follower {
 
     fn switch_to(&mut self, voter: Option<String>) {
         self.source = voter;
+        self.balance.reset();
         self.next_poll = None;
         self.poll = None;
         self.download = None;

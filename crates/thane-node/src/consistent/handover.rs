@@ -46,6 +46,9 @@ pub(super) fn after(
     leader_time: u64,
 ) -> Option<Command> {
     let lock = freed_key(command, store)?;
+    if store.coverage().is_some() && !queue::lock_parts(lock).iter().all(|it| store.covers(it)) {
+        return None;
+    }
     store.get(lock)?.holder?;
     let &Entry { pair, holder, .. } = queue::entries(store, lock).first()?;
     // Any later write to the entry withdraws the claim.
@@ -74,7 +77,10 @@ pub(super) fn after(
 
 fn freed_key<'a>(command: &'a Command, store: &'a ConsistentStore) -> Option<&'a Arc<str>> {
     match command {
-        Command::End(session) => store.locks_of(*session).next(),
+        Command::End(session) => {
+            store.cached_session(*session)?;
+            store.locks_of(*session).next()
+        }
         Command::Transact(steps) => match &steps[..] {
             [Step::Release { key, .. }] | [Step::Check { .. }, Step::Delete { key, .. }] => {
                 Some(key)

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::consistent::{
-    Command, ConsistentStore, Pair, Pairs, Refusal, Session, SessionId, Step, Why,
+    Command, ConsistentStore, Pair, Pairs, Part, Refusal, Session, SessionId, Step, Why,
 };
 use thane_core::{CommandError, Freshness};
 
 use super::follow::Replicas;
-use super::unchanged::Reduced;
-use super::{Changes, ConsistentError, IdenticalCas, REPLICA_TIMEOUT, Replica, Scope, handover};
+use super::partial::Hold;
+use super::unchanged::{self, Reduced};
+use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope, Usage, handover, writes};
 use crate::node::Node;
 use crate::topics::Ticket;
 
@@ -36,6 +37,8 @@ pub struct ConsistentKv {
     node: Node,
     /// See [`ConsistentKv::with_ticket`].
     ticket: Option<Ticket>,
+    /// The parts that this handle may read, if the replica is partial.
+    hold: Hold,
 }
 
 impl Node {
@@ -49,43 +52,62 @@ impl Node {
     /// [`ConsistentError::Undecided`] if the replica is still loading after that, for example
     /// because the voters have no quorum.
     pub async fn consistent_kv(&self) -> Result<ConsistentKv, ConsistentError> {
-        self.consistent_kv_within(REPLICA_TIMEOUT).await
+        self.consistent_parts(&Part::everything(), Usage::Client)
+            .await
     }
 
-    pub(super) async fn consistent_kv_within(
-        &self,
-        limit: Duration,
-    ) -> Result<ConsistentKv, ConsistentError> {
-        self.wait_for_replica(limit).await?;
-        Ok(ConsistentKv::new(self))
-    }
-
-    /// Like [`Node::consistent_kv`], but only for renewing sessions and checking the permissions for
+    /// Like [`Node::consistent_kv`], but only for renewing a session and checking the permissions for
     /// that. The leader answers those, so the replica may still be loading.
     #[doc(hidden)]
-    pub async fn consistent_kv_for_renewals(&self) -> Result<ConsistentKv, ConsistentError> {
-        let may_skip_loading = !self.has_replica()
-            && self.ensure_may_lock().is_ok()
-            && matches!(Box::pin(self.authority()).await, Ok(Some(_)));
+    pub async fn consistent_kv_for_renewal(
+        &self,
+        session: SessionId,
+    ) -> Result<ConsistentKv, ConsistentError> {
+        let parts = [Part::Session(session)];
+        let is_loaded = self
+            .consistent_freshness()
+            .is_some_and(Freshness::is_loaded);
+        let may_skip_loading = self.ensure_may_lock().is_ok()
+            && (is_loaded || matches!(Box::pin(self.authority()).await, Ok(Some(_))));
         if may_skip_loading {
-            return Ok(ConsistentKv::new(self));
+            self.ensure_running()?;
+            return Ok(self.hold_consistent_parts(&parts, Usage::Client));
         }
-        self.consistent_kv().await
+        self.consistent_parts(&parts, Usage::Client).await
     }
 
-    /// Like [`Node::consistent_kv`], but returns `None` instead of starting a replica or waiting
-    /// for it.
+    /// Like [`Node::consistent_kv`], but returns `None` unless this node has a full replica that is
+    /// loaded.
     #[doc(hidden)]
     pub fn consistent_kv_if_there(&self) -> Option<ConsistentKv> {
-        self.has_replica().then(|| ConsistentKv::new(self))
+        self.has_replica()
+            .then(|| ConsistentKv::new(self, Hold::default()))
+    }
+
+    /// Reads whatever this node's replica has, if it is loaded. The closure must check what the store
+    /// [covers](ConsistentStore::covers).
+    #[doc(hidden)]
+    pub fn peek_consistent_keys<T>(&self, read: impl FnOnce(&ConsistentStore) -> T) -> Option<T> {
+        self.consistent_freshness().filter(|it| it.is_loaded())?;
+        Some(self.view().replica().read(read))
     }
 }
 
 impl ConsistentKv {
-    fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &Node, hold: Hold) -> Self {
         Self {
             node: node.clone(),
             ticket: None,
+            hold,
+        }
+    }
+
+    /// Returns a handle that also keeps the parts of another.
+    pub(super) fn with_hold_of(&self, other: &Self) -> Self {
+        Self {
+            node: self.node.clone(),
+            ticket: self.ticket.clone(),
+            hold: other.hold.clone().and(&self.hold),
         }
     }
 
@@ -167,7 +189,7 @@ impl ConsistentKv {
     /// Like [`ConsistentKv::list`], but takes microseconds for any number of keys.
     #[doc(hidden)]
     pub fn pairs(&self, prefix: &str) -> Pairs {
-        self.read(|store| store.pairs().with_prefix(prefix))
+        self.read(|store| store.pairs_with(prefix))
     }
 
     /// Reads this member's replica at a single revision. The closure blocks updates, so keep it
@@ -292,6 +314,32 @@ impl ConsistentKv {
                 why: Why::Invalid,
             }]));
         }
+        if self.read(|store| needs_keys(store, &steps)) {
+            // Boxed, so that the future of every write stays small.
+            return Box::pin(self.load_and_transact(steps, cas)).await;
+        }
+        self.transact_as_is(steps, cas).await
+    }
+
+    /// Loads the keys that the steps write into a partial replica, to find the values that do not
+    /// change. The transaction keeps its place meanwhile.
+    async fn load_and_transact(
+        &self,
+        steps: Vec<Step>,
+        cas: IdenticalCas,
+    ) -> Result<Vec<Pair>, ConsistentError> {
+        let in_place = self.clone().with_ticket(Some(self.ticket()));
+        let keys = unchanged::written_keys(&steps).cloned();
+        let parts: Vec<_> = keys.map(Part::Key).collect();
+        let kv = in_place.covering(&parts, Usage::Write).await?;
+        kv.transact_as_is(steps, cas).await
+    }
+
+    async fn transact_as_is(
+        &self,
+        steps: Vec<Step>,
+        cas: IdenticalCas,
+    ) -> Result<Vec<Pair>, ConsistentError> {
         match self.read(|store| Reduced::of(store, &steps, cas)) {
             Some(reduced) => self.decide_reduced(reduced, steps).await,
             None => self.decide(Command::Transact(steps)).await,
@@ -309,11 +357,10 @@ impl ConsistentKv {
         &self,
         steps: &[Step],
     ) -> Option<impl Future<Output = Result<Vec<Pair>, ConsistentError>> + Send + use<>> {
-        if handover::forges_claim(steps)
-            || self
-                .read(|store| Reduced::of(store, steps, IdenticalCas::Writes))
-                .is_some()
-        {
+        let needs_more = |store: &ConsistentStore| {
+            needs_keys(store, steps) || Reduced::of(store, steps, IdenticalCas::Writes).is_some()
+        };
+        if handover::forges_claim(steps) || self.read(needs_more) {
             return None;
         }
         self.try_decide(Command::Transact(steps.to_vec()))
@@ -342,6 +389,13 @@ impl ConsistentKv {
     pub async fn end_session(&self, id: SessionId) -> Result<(), ConsistentError> {
         self.decide(Command::End(id)).await.map(drop)
     }
+}
+
+/// Whether a transaction must wait until a partial replica has loaded its keys. A release does not
+/// wait, because it would be lost if its caller gave up meanwhile.
+fn needs_keys(store: &ConsistentStore, steps: &[Step]) -> bool {
+    unchanged::written_keys(steps).any(|key| !store.covers_key(key))
+        && writes::released_by(steps, store).is_empty()
 }
 
 /// Builds a key under one of Thane's own prefixes.

@@ -9,6 +9,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 use super::acquire::is_transient;
+use super::partial::Hold;
 use super::{ConsistentError, ConsistentKv, SessionState};
 use crate::node::Node;
 use crate::suspension;
@@ -158,11 +159,10 @@ async fn end_abandoned(mut kv: ConsistentKv, session: SessionId) {
     {
         drop(kv);
         sleep(RETRY).await;
-        let Some(again) = Node::upgrade(&node).and_then(|node| node.consistent_kv_if_there())
-        else {
+        let Some(node) = Node::upgrade(&node) else {
             return;
         };
-        kv = again;
+        kv = ConsistentKv::new(&node, Hold::default());
     }
 }
 

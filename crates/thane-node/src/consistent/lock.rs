@@ -12,7 +12,7 @@ use super::acquire::{RETRY, deadline_after, is_transient};
 use super::contender::OVERTIME;
 use super::kv::key;
 use super::lease::Lease;
-use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Scope, waiters};
+use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Scope, Usage, lock_parts, waiters};
 use crate::{Error, Freshness, Node};
 
 /// Minimum time allowed for loading the replica, so that a node's first attempt can succeed even if
@@ -118,15 +118,10 @@ impl Lock {
         let limit = options.wait.map_or(REPLICA_TIMEOUT, |wait| {
             wait.clamp(LOADING_MIN, REPLICA_TIMEOUT)
         });
-        let kv = node.consistent_kv_within(limit).await?;
-        acquire(
-            &kv,
-            &format!("lock {name}"),
-            &lock_key(name),
-            options,
-            deadline,
-        )
-        .await
+        let key = lock_key(name);
+        let parts = lock_parts(&key);
+        let kv = node.open_within(&parts, Usage::Client, limit).await?;
+        acquire(&kv, &format!("lock {name}"), &key, options, deadline).await
     }
 
     /// The fencing token. Each subsequent holder has a higher token.
@@ -162,7 +157,7 @@ impl Lock {
     }
 }
 
-/// Takes the lock with this key in a new session.
+/// Takes the lock with this key in a new session. The handle must cover its [parts](lock_parts).
 pub(super) async fn acquire(
     kv: &ConsistentKv,
     purpose: &str,

@@ -17,7 +17,7 @@ impl Need<'static> {
         id: SessionId,
         own_member: &str,
     ) -> Result<Self, ConsistentError> {
-        let mut member = kv.read(|store| store.session(id).map(|session| session.member.clone()));
+        let mut member = kv.read(|store| Some(store.cached_session(id)?.member.clone()));
         if member.is_none() {
             member = kv.look_up(id).await?.map(|it| it.holdings.session.member);
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use thane_core::consistent::{ConsistentStore, Holder, Pair, SessionId};
+use thane_core::consistent::{ConsistentStore, Holder, Pair, Part, SessionId};
 
 /// The prefix of all queue entries.
 const PREFIX: &str = "waiters/";
@@ -78,6 +78,23 @@ pub fn locks(store: &ConsistentStore) -> Vec<LockStatus> {
 /// Lists the waiters for the lock with this key, in order.
 pub fn waiters(store: &ConsistentStore, key: &str) -> Vec<Waiter> {
     entries(store, key).iter().map(Entry::waiter).collect()
+}
+
+/// The parts that show a lock and its queue.
+#[doc(hidden)]
+pub fn lock_parts(key: &Arc<str>) -> [Part; 2] {
+    let queue = format!("{PREFIX}{key}@");
+    [Part::Key(Arc::clone(key)), Part::Prefix(queue.into())]
+}
+
+/// Like [`lock_parts`], for all locks whose keys have this prefix.
+#[doc(hidden)]
+pub fn parts_of_locks(prefix: &Arc<str>) -> [Part; 2] {
+    let queues = format!("{PREFIX}{prefix}");
+    [
+        Part::Prefix(Arc::clone(prefix)),
+        Part::Prefix(queues.into()),
+    ]
 }
 
 /// Whether any lock has a waiter.

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use thane_core::Error;
-use thane_core::consistent::{ConsistentStore, Refusal, Session, SessionId, Why};
+use thane_core::consistent::{ConsistentStore, Part, Refusal, Session, SessionId, Why};
 
-use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT};
+use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Usage};
 use crate::topics::authority::{Holdings, SessionReport, Standing};
 use crate::topics::proposer::{CALL_TIMEOUT, Renewal};
 
@@ -58,7 +58,7 @@ impl ConsistentKv {
             Renewal::Confirmed(_) | Renewal::Reported(_, Standing::Summarized(_))
         );
         // A session's settings never change, so an old replica has the right ones.
-        if exists && let Some(session) = self.read(|store| store.session(id).cloned()) {
+        if exists && let Some(session) = self.read(|store| store.cached_session(id).cloned()) {
             return Ok(session);
         }
         Ok(self.state_after(id, renewal).await?.holdings.session)
@@ -127,7 +127,10 @@ impl ConsistentKv {
             Standing::Ended => return Ok(None),
             Standing::Live(holdings) => holdings,
             Standing::Summarized(digest) => {
-                let local = self.read(|store| Holdings::of(store, id));
+                let local = self.read(|store| {
+                    store.cached_session(id)?;
+                    Holdings::of(store, id)
+                });
                 match local.filter(|local| local.digest() == digest) {
                     Some(holdings) => holdings,
                     None => return self.state_at(id, revision).await,
@@ -143,8 +146,9 @@ impl ConsistentKv {
     }
 
     async fn current_state(&self, id: SessionId) -> Result<Option<SessionState>, ConsistentError> {
-        self.catch_up().await?;
-        Ok(self.read(|store| SessionState::of(store, id)))
+        let kv = self.covering(&[Part::Session(id)], Usage::Client).await?;
+        kv.catch_up().await?;
+        Ok(kv.read(|store| SessionState::of(store, id)))
     }
 
     /// Reads a session once the replica has reached this revision.
@@ -153,6 +157,7 @@ impl ConsistentKv {
         id: SessionId,
         revision: u64,
     ) -> Result<Option<SessionState>, ConsistentError> {
+        let _covered = self.covering(&[Part::Session(id)], Usage::Client).await?;
         let view = self.node().view();
         self.node()
             .within(REPLICA_TIMEOUT, view.reaches(revision))

@@ -2,15 +2,19 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, RwLock, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use thane_core::consistent::limits::LARGE_STEPS_MAX;
-use thane_core::consistent::{Applied, ConsistentStore, DeletedTree, Outcome, Position};
+use thane_core::consistent::{
+    Applied, Command, ConsistentStore, Coverage, DeletedTree, Outcome, Position, SessionId,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::deletions::Deletions;
-use super::ended::{ENDED_MAX, EndedSession};
+use super::ended::{ENDED_MAX, EndedSession, ended_by};
+use super::partial::{Excerpt, Source, Update, Wanted};
 use super::scopes::{Changes, Scope, Scopes};
 use crate::steps;
 use crate::sync::{read_lock, write_lock};
@@ -35,13 +39,16 @@ const DOWNLOAD_TTL: Duration = Duration::from_secs(30);
 /// The approximate memory that each retained command and each pair in its outcome takes, besides
 /// the command's bytes.
 const RECENT_OVERHEAD: usize = 128;
+/// Maximum number of expired sessions that are remembered, so that the partial replicas that have
+/// them learn why they ended.
+const EXPIRED_MAX: usize = 1024;
 /// Maximum number of keys that are freed on the calling thread.
 const FREED_INLINE_MAX: usize = 10_000;
 
 /// The consistent keys on this member. A voter applies its Raft log to one replica. Applications
 /// read a second replica, which outlives the voter. That replica either mirrors the local voter's,
 /// so that each command is applied and stored once, or applies the commands that it receives from
-/// another voter.
+/// another voter, or is [partial](super::partial).
 ///
 /// This type is for code that runs voters. Applications use [`ConsistentKv`](super::ConsistentKv).
 #[derive(Debug, Clone, Default)]
@@ -70,7 +77,7 @@ impl Shared {
         if !change.trees.is_empty() {
             self.scopes.all_changed();
         }
-        self.scopes.changed(&change.keys, change.has_new_sessions);
+        self.scopes.changed(&change.keys, &change.sessions);
         self.revision
             .send_if_modified(|revision| std::mem::replace(revision, last.max(*revision)) < last);
     }
@@ -81,7 +88,8 @@ impl Shared {
 struct Change {
     keys: Vec<Arc<str>>,
     trees: Vec<DeletedTree>,
-    has_new_sessions: bool,
+    /// The sessions that were opened or have ended.
+    sessions: Vec<SessionId>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -99,11 +107,14 @@ struct Contents {
     /// up after one.
     retains_until: Option<Instant>,
     deleted: Deletions,
+    /// The revision of the last snapshot.
+    installed: u64,
     ended: Vec<EndedSession>,
+    expired: VecDeque<SessionId>,
     /// The revision at which a session was last created or ended.
     sessions_changed: u64,
-    /// When the last command was applied.
-    applied_at: Option<Instant>,
+    /// The timestamp of the last command, and when it was applied.
+    time: Option<(u64, Instant)>,
     /// The replica that shares these contents without changing them.
     mirror: Weak<Shared>,
 }
@@ -125,8 +136,18 @@ fn free(keys: usize, value: impl Send + 'static) {
 }
 
 fn free_contents(contents: Arc<RwLock<Contents>>) {
-    let keys = read_lock(&contents).store.len();
+    let keys = read_lock(&contents).store.cached_pairs().len();
     free(keys, contents);
+}
+
+/// The session that a command opens or ends.
+fn session_of(command: &bytes::Bytes) -> Option<SessionId> {
+    match Command::decode(command).ok()? {
+        Command::Open { id, .. } | Command::End(id) | Command::Expire { session: id, .. } => {
+            Some(id)
+        }
+        _ => None,
+    }
 }
 
 fn pairs_of(outcome: &Outcome) -> usize {
@@ -144,8 +165,8 @@ impl Contents {
             command,
         } = &decided;
         let earlier_trees = change.trees.len();
-        if self.ended.len() < ENDED_MAX {
-            self.ended.extend(EndedSession::by(command, &self.store));
+        if let Some((id, has_expired)) = ended_by(command, &self.store) {
+            self.record_end(id, has_expired);
         }
         let Applied {
             outcome,
@@ -162,6 +183,7 @@ impl Contents {
         }
         if has_new_sessions {
             self.sessions_changed = *revision;
+            change.sessions.extend(session_of(command));
         }
         self.recent_bytes += decided.command.len();
         self.recent_pairs += pairs_of(&outcome);
@@ -196,7 +218,41 @@ impl Contents {
             }
         }
         change.keys.extend(changed);
-        change.has_new_sessions |= has_new_sessions;
+    }
+
+    fn record_end(&mut self, id: SessionId, has_expired: bool) {
+        if self.ended.len() < ENDED_MAX {
+            self.ended
+                .extend(EndedSession::of(&self.store, id, has_expired));
+        }
+        if has_expired {
+            self.expired.truncate(EXPIRED_MAX - 1);
+            self.expired.push_front(id);
+        }
+    }
+
+    /// Estimates the timestamp that a command would get now, without relying on this member's wall
+    /// clock. If there is no recent command, the estimate makes everything in the store look old.
+    fn leader_time(&self) -> u64 {
+        self.time.map_or(u64::MAX, |(time, at)| {
+            time.saturating_add(at.elapsed().as_millis() as u64)
+        })
+    }
+
+    fn outcome(&self, revision: u64) -> Option<&Outcome> {
+        let recent = &self.recent;
+        // Revisions rarely jump, and a search would touch memory that is no longer cached.
+        let behind = usize::try_from(self.store.revision().checked_sub(revision)?).ok();
+        let guess = behind.and_then(|behind| recent.iter().nth_back(behind));
+        let search = || {
+            let found = recent.binary_search_by_key(&revision, |it| it.decided.revision);
+            recent.get(found.ok()?)
+        };
+        guess
+            .filter(|it| it.decided.revision == revision)
+            .or_else(search)
+            .map(|it| &it.outcome)
+            .or_else(|| Some(&self.displaced.iter().find(|(at, _)| *at == revision)?.1))
     }
 
     /// A follower whose link can carry the writes receives a snapshot before about as much again
@@ -209,17 +265,21 @@ impl Contents {
     /// The revision of the last change in a scope. It may be too high if a deletion has been
     /// forgotten.
     fn changed(&self, scope: &Scope) -> u64 {
+        let coverage = self.store.coverage();
         match scope {
-            Scope::Key(key) => self
-                .store
-                .get(key)
-                .map_or_else(|| self.deleted.of_key(key), |pair| pair.modified),
-            Scope::Prefix(prefix) => self
-                .store
-                .pairs()
-                .with_prefix(prefix)
-                .modified()
-                .max(self.deleted.of_prefix(prefix)),
+            Scope::Key(key) => match self.store.get(key) {
+                Some(pair) => pair.modified,
+                None => {
+                    let before_loading = coverage.and_then(|it| it.of_key(key));
+                    self.deleted.of_key(key).max(before_loading.unwrap_or(0))
+                }
+            },
+            Scope::Prefix(prefix) => {
+                let before_loading = coverage.and_then(|it| it.of_prefix(prefix));
+                let deleted = self.deleted.of_prefix(prefix);
+                let modified = self.store.pairs_with(prefix).modified();
+                modified.max(deleted).max(before_loading.unwrap_or(0))
+            }
             Scope::Sessions => self.sessions_changed,
         }
     }
@@ -306,7 +366,8 @@ impl Replica {
                 contents.apply(decided, &mut change);
             }
         }
-        contents.applied_at = Some(Instant::now());
+        let time = contents.recent.back().map(|last| last.decided.time);
+        contents.time = time.map(|time| (time, Instant::now()));
         let last = contents.store.revision();
         let mirror = contents.mirror.upgrade();
         drop(contents);
@@ -326,11 +387,106 @@ impl Replica {
             before: store.position(),
             store,
             deleted: Deletions::unknown_until(revision),
+            installed: revision,
             sessions_changed: revision,
             ..Contents::default()
         });
         self.0.scopes.all_changed();
         self.0.revision.send_replace(revision);
+    }
+
+    /// Creates a partial replica that covers nothing.
+    pub(super) fn partial() -> Self {
+        let mut store = ConsistentStore::default();
+        store.set_coverage(Arc::<Coverage>::default());
+        let replica = Self::default();
+        replica.install(store);
+        replica
+    }
+
+    /// Replaces the store of a partial replica.
+    pub(super) fn publish(&self, store: ConsistentStore, update: Update, now: Instant) {
+        let revision = store.revision();
+        let current = read_lock(&self.0.contents);
+        let mut contents = write_lock(&current);
+        if !store.includes(contents.store.position()) {
+            // These revisions belong to the lost history.
+            contents.deleted = Deletions::default();
+        }
+        let former = std::mem::replace(&mut contents.store, store);
+        for (key, revision) in &update.deleted {
+            contents.deleted.record(key, *revision);
+        }
+        for (prefix, revision) in &update.replaced {
+            contents.deleted.record_tree(prefix, *revision);
+        }
+        let room = ENDED_MAX.saturating_sub(contents.ended.len());
+        contents.ended.extend(update.ended.into_iter().take(room));
+        contents.sessions_changed = update.sessions_changed;
+        contents.time = Some((update.time, now));
+        let remaining = contents.store.cached_pairs().len();
+        drop(contents);
+
+        if !update.replaced.is_empty() {
+            self.0.scopes.all_changed();
+        }
+        self.0.scopes.changed(&update.keys, &update.sessions);
+        self.0
+            .revision
+            .send_if_modified(|current| std::mem::replace(current, revision) != revision);
+        free(
+            former.cached_pairs().len().saturating_sub(remaining),
+            former,
+        );
+    }
+
+    /// Takes the contents of a full replica that was loaded to replace this partial one.
+    pub(super) fn take_over(&self, full: &Self) {
+        let is_mirror = full.is_mirror();
+        let shared = Arc::clone(&read_lock(&full.0.contents));
+        let ended = self.take_ended_sessions();
+        {
+            let mut contents = write_lock(&shared);
+            contents.ended = ended;
+            if is_mirror {
+                contents.mirror = Arc::downgrade(&self.0);
+            }
+        }
+        free_contents(std::mem::replace(
+            &mut *write_lock(&self.0.contents),
+            shared,
+        ));
+        self.0.scopes.all_changed();
+        self.0.revision.send_replace(self.revision());
+    }
+
+    /// Responds to the poll of a partial replica at this position.
+    pub fn excerpt(&self, position: Position, wanted: &Wanted) -> Excerpt {
+        self.contents(|contents| {
+            let source = Source {
+                store: &contents.store,
+                deleted: &contents.deleted,
+                installed: contents.installed,
+                expired: &contents.expired,
+                outcome: &|revision| contents.outcome(revision),
+                time: contents.leader_time(),
+                sessions_changed: contents.sessions_changed,
+            };
+            source.cut(position, wanted)
+        })
+    }
+
+    /// Subscribes to the wanted parts. The future completes when one of them changes.
+    pub fn change_in(&self, wanted: &Wanted) -> impl Future<Output = ()> + use<> {
+        let scopes = &self.0.scopes;
+        let subscriptions = wanted.parts().filter_map(|part| scopes.subscribe_to(part));
+        let mut changes: Vec<_> = subscriptions
+            .map(|mut changes| Box::pin(async move { changes.next().await }))
+            .collect();
+        std::future::poll_fn(move |context| {
+            let mut polls = changes.iter_mut().map(|it| it.as_mut().poll(context));
+            polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
     }
 
     /// Reads the store at a single revision. The closure blocks updates, so keep it short.
@@ -343,25 +499,9 @@ impl Replica {
         self.read(ConsistentStore::revision)
     }
 
-    /// Like [`Replica::read`], but also estimates the timestamp that a command would get now,
-    /// without relying on this member's wall clock. If there is no recent command, the estimate
-    /// makes everything in the store look old.
+    /// Like [`Replica::read`], but also estimates the timestamp that a command would get now.
     pub(super) fn read_with_time<T>(&self, read: impl FnOnce(&ConsistentStore, u64) -> T) -> T {
-        self.contents(|contents| {
-            let estimate = |(last, at): (&Recent, Instant)| {
-                last.decided
-                    .time
-                    .saturating_add(at.elapsed().as_millis() as u64)
-            };
-            read(
-                &contents.store,
-                contents
-                    .recent
-                    .back()
-                    .zip(contents.applied_at)
-                    .map_or(u64::MAX, estimate),
-            )
-        })
+        self.contents(|contents| read(&contents.store, contents.leader_time()))
     }
 
     pub(super) fn read_scope<T>(
@@ -439,25 +579,7 @@ impl Replica {
     /// The outcome of a recent command, or `None` if the command was discarded or arrived as part
     /// of a snapshot.
     pub fn outcome(&self, revision: u64) -> Option<Outcome> {
-        self.contents(|contents| {
-            let recent = &contents.recent;
-            // Revisions rarely jump, and a search would touch memory that is no longer cached.
-            let behind = usize::try_from(contents.store.revision().checked_sub(revision)?).ok();
-            let guess = behind.and_then(|behind| recent.iter().nth_back(behind));
-            let search = || {
-                recent.get(
-                    recent
-                        .binary_search_by_key(&revision, |it| it.decided.revision)
-                        .ok()?,
-                )
-            };
-            guess
-                .filter(|it| it.decided.revision == revision)
-                .or_else(search)
-                .map(|it| &it.outcome)
-                .or_else(|| Some(&contents.displaced.iter().find(|(at, _)| *at == revision)?.1))
-                .cloned()
-        })
+        self.contents(|contents| contents.outcome(revision).cloned())
     }
 }
 

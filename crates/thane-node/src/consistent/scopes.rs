@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use thane_core::consistent::{Part, SessionId};
 use tokio::sync::watch;
 
 use crate::sync::lock;
@@ -18,6 +19,16 @@ pub enum Scope {
     Sessions,
 }
 
+impl From<&Scope> for Part {
+    fn from(scope: &Scope) -> Self {
+        match scope {
+            Scope::Key(key) => Self::Key(key.as_str().into()),
+            Scope::Prefix(prefix) => Self::Prefix(prefix.as_str().into()),
+            Scope::Sessions => Self::Sessions,
+        }
+    }
+}
+
 type Watchers = BTreeMap<String, watch::Sender<()>>;
 
 /// The watched scopes. The cost of a change depends on the changed keys, not on the number of
@@ -31,6 +42,8 @@ struct Index {
     /// Prefixes by their length, so that a key needs one lookup per length.
     prefixes: BTreeMap<usize, Watchers>,
     sessions: watch::Sender<()>,
+    /// The watchers of single sessions.
+    by_session: BTreeMap<SessionId, watch::Sender<()>>,
     /// The number of new subscriptions until the next sweep, which removes the scopes that are no
     /// longer watched.
     until_sweep: usize,
@@ -47,17 +60,23 @@ impl Index {
             remaining += watchers.len();
         }
         self.prefixes.retain(|_, watchers| !watchers.is_empty());
-        self.until_sweep = remaining.max(SWEEP_INTERVAL_MIN);
+        self.by_session
+            .retain(|_, sender| sender.receiver_count() > 0);
+        self.until_sweep = (remaining + self.by_session.len()).max(SWEEP_INTERVAL_MIN);
+    }
+
+    fn count_subscription(&mut self) {
+        if self.until_sweep == 0 {
+            self.sweep();
+        }
+        self.until_sweep -= 1;
     }
 }
 
 impl Scopes {
     pub(super) fn subscribe(&self, scope: Scope) -> Changes {
         let mut index = lock(&self.0);
-        if index.until_sweep == 0 {
-            index.sweep();
-        }
-        index.until_sweep -= 1;
+        index.count_subscription();
         Changes(match scope {
             Scope::Key(key) => index.keys.entry(key).or_default().subscribe(),
             Scope::Prefix(prefix) => index
@@ -71,13 +90,35 @@ impl Scopes {
         })
     }
 
-    pub(super) fn changed(&self, keys: &[impl AsRef<str>], has_new_sessions: bool) {
-        if keys.is_empty() && !has_new_sessions {
+    /// Like [`Scopes::subscribe`], for any part that can change. A part with sessions changes when
+    /// one is opened or ends.
+    pub(super) fn subscribe_to(&self, part: &Part) -> Option<Changes> {
+        Some(self.subscribe(match part {
+            Part::Summary => return None,
+            Part::Key(key) => Scope::Key(key.to_string()),
+            Part::Prefix(prefix) => Scope::Prefix(prefix.to_string()),
+            Part::SessionsOf(_) | Part::Sessions => Scope::Sessions,
+            Part::Session(id) => {
+                let mut index = lock(&self.0);
+                index.count_subscription();
+                return Some(Changes(
+                    index.by_session.entry(*id).or_default().subscribe(),
+                ));
+            }
+        }))
+    }
+
+    /// Reports the keys that have changed, and the sessions that were opened or have ended.
+    pub(super) fn changed(&self, keys: &[impl AsRef<str>], sessions: &[SessionId]) {
+        if keys.is_empty() && sessions.is_empty() {
             return;
         }
         let index = lock(&self.0);
-        if has_new_sessions {
+        if !sessions.is_empty() {
             index.sessions.send_replace(());
+        }
+        for sender in sessions.iter().filter_map(|id| index.by_session.get(id)) {
+            sender.send_replace(());
         }
         for sender in keys.iter().filter_map(|key| index.keys.get(key.as_ref())) {
             sender.send_replace(());
@@ -111,7 +152,8 @@ impl Scopes {
     pub(super) fn all_changed(&self) {
         let index = lock(&self.0);
         let watchers = index.prefixes.values().chain([&index.keys]);
-        for sender in watchers.flat_map(Watchers::values).chain([&index.sessions]) {
+        let of_sessions = index.by_session.values().chain([&index.sessions]);
+        for sender in watchers.flat_map(Watchers::values).chain(of_sessions) {
             sender.send_replace(());
         }
     }
@@ -163,7 +205,7 @@ mod tests {
             drop(scopes.subscribe(key(&n.to_string())));
         }
         assert!(lock(&scopes.0).keys.len() <= 2 + SWEEP_INTERVAL_MIN);
-        scopes.changed(&["app/é", "db/1"], false);
+        scopes.changed(&["app/é", "db/1"], &[]);
         for (changes, scope, is_woken) in watchers {
             assert_eq!(changes.0.has_changed().unwrap(), is_woken, "{scope:?}");
         }

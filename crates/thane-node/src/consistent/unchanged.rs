@@ -5,6 +5,8 @@
 //! replica. If that check fails, the writer submits the original transaction, in the same place
 //! among this member's writes.
 
+use std::sync::Arc;
+
 use thane_core::consistent::{Check, ConsistentStore, Pair, Step};
 
 /// Whether a compare-and-set of the current value counts as a change.
@@ -25,6 +27,14 @@ pub(super) struct Reduced {
     results: Vec<Option<Pair>>,
 }
 
+/// The keys whose current values decide whether the steps change them.
+pub(super) fn written_keys(steps: &[Step]) -> impl Iterator<Item = &Arc<str>> {
+    steps.iter().filter_map(|step| match step {
+        Step::Put { key, .. } | Step::Acquire { key, .. } => Some(key),
+        _ => None,
+    })
+}
+
 /// Returns the current pair if the step would write it again.
 fn rewritten<'a>(store: &'a ConsistentStore, step: &Step, cas: IdenticalCas) -> Option<&'a Pair> {
     let (Step::Put {
@@ -36,6 +46,9 @@ fn rewritten<'a>(store: &'a ConsistentStore, step: &Step, cas: IdenticalCas) -> 
     else {
         return None;
     };
+    if !store.covers_key(key) {
+        return None;
+    }
     let pair = store
         .get(key)
         .filter(|pair| pair.flags == *flags && pair.value == *value)?;

@@ -6,12 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::consistent::{Outcome, Part};
 use thane_core::{CommandError, Error, Freshness};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Replica;
 use super::follower::{Action, Follower, Lane, Tickets};
+use super::partial::{Hold, Linger};
 use crate::calls::CallError;
 use crate::driver::events::Marks;
 use crate::sync::lock;
@@ -41,6 +43,8 @@ pub trait Link: Send + Sync {
 /// [`Freshness`] without the age, so that watchers wake only on a real change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
+    /// The replica is partial, and nothing uses it.
+    Idle,
     Loading,
     /// Loading, and the voter that was tried last runs a release without consistent keys.
     Refused,
@@ -61,6 +65,8 @@ struct Shared {
     tickets: watch::Sender<Tickets>,
     abandoned_revision: watch::Sender<u64>,
     phase: watch::Sender<Phase>,
+    /// See [`Follower::progress`].
+    progress: watch::Sender<u64>,
 }
 
 type Response<'a> = Option<Pin<Box<dyn Future<Output = Result<Bytes, CallError>> + Send + 'a>>>;
@@ -77,9 +83,19 @@ async fn response(call: &mut Response<'_>) -> Result<Bytes, CallError> {
 impl View {
     /// Creates the empty view of the member with this name. It loads once [`View::run`] is polled.
     pub fn new(member: &str) -> Self {
-        let replica = Replica::default();
+        Self::of(member, Replica::default(), Instant::now())
+    }
+
+    /// Like [`View::new`], but the view loads only the parts that are [held](View::hold). `started`
+    /// is when the member started.
+    pub fn partial(member: &str, started: Instant) -> Self {
+        Self::of(member, Replica::partial(), started)
+    }
+
+    fn of(member: &str, replica: Replica, started: Instant) -> Self {
         Self(Arc::new(Shared {
-            follower: Mutex::new(Follower::new(member, replica.clone(), Instant::now())),
+            follower: Mutex::new(Follower::new(member, replica.clone(), started)),
+            progress: watch::Sender::default(),
             replica,
             wake: Notify::new(),
             tickets: watch::Sender::default(),
@@ -100,6 +116,86 @@ impl View {
     /// Lets the view share the replica of the voter on this member while it follows that voter.
     pub fn mirror(&self, replica: &Replica) {
         self.follower().set_local(replica);
+        self.0.wake.notify_one();
+    }
+
+    /// Makes the replica full, permanently.
+    pub fn load_all(&self) {
+        self.follower().load_all();
+        self.0.wake.notify_one();
+    }
+
+    /// Holds these parts from now on.
+    pub fn keep(&self, parts: &[Part]) {
+        self.follower().keep(parts, Instant::now());
+        self.0.wake.notify_one();
+    }
+
+    /// Starts to load these parts. Also returns whether they may already be read.
+    pub fn hold(&self, parts: &[Part], linger: Linger) -> (Hold, bool) {
+        let mut follower = self.follower();
+        let hold = follower.hold(parts, linger, Instant::now());
+        let is_covered = follower.covers(parts);
+        drop(follower);
+        if !is_covered {
+            self.0.wake.notify_one();
+        }
+        (hold, is_covered)
+    }
+
+    /// Whether these parts, which the caller holds, may be read.
+    pub fn covers(&self, parts: &[Part]) -> bool {
+        self.follower().covers(parts)
+    }
+
+    /// Waits until [`View::covers`] is true, a part has loaded further, or the member has stopped.
+    /// With `ends_if_refused`, it also returns if the voters are too old to serve consistent keys.
+    pub(super) async fn progresses(&self, parts: &[Part], ends_if_refused: bool) {
+        let mut phase = self.0.phase.subscribe();
+        let mut progress = self.0.progress.subscribe();
+        loop {
+            let current = *phase.borrow_and_update();
+            let is_refused = ends_if_refused && current == Phase::Refused;
+            if is_refused || current == Phase::Stopped || self.covers(parts) {
+                return;
+            }
+            tokio::select! {
+                biased;
+                _ = progress.changed() => return,
+                _ = phase.changed() => {}
+            }
+        }
+    }
+
+    /// Waits until [`View::covers`] is true, or the member has stopped.
+    pub async fn covered(&self, parts: &[Part]) {
+        while !self.covers(parts) && !self.is_stopped() {
+            self.progresses(parts, false).await;
+        }
+    }
+
+    /// Waits until the replica is full and loaded, or the member has stopped.
+    pub(super) async fn full(&self) {
+        let mut progress = self.0.progress.subscribe();
+        _ = progress
+            .wait_for(|progress| *progress == Follower::FULL)
+            .await;
+        self.loaded().await;
+    }
+
+    /// Lets a voter without a quorum load the replica, for a stale read.
+    pub fn accept_stale(&self) {
+        self.follower().accept_stale(Instant::now());
+        self.hurry();
+    }
+
+    /// See [`Follower::reported_freshness`].
+    pub(super) fn reported_freshness(&self) -> Option<Freshness> {
+        self.follower().reported_freshness(Instant::now())
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.follower().is_full()
     }
 
     /// Returns how current the replica is.
@@ -148,18 +244,14 @@ impl View {
             .0
             .phase
             .subscribe()
-            .wait_for(|phase| !matches!(phase, Phase::Loading | Phase::Refused))
+            .wait_for(|phase| !matches!(phase, Phase::Idle | Phase::Loading | Phase::Refused))
             .await;
     }
 
-    /// Like [`View::loaded`], but also returns if the voters are too old to serve consistent keys.
-    pub(super) async fn loaded_or_refused(&self) {
-        _ = self
-            .0
-            .phase
-            .subscribe()
-            .wait_for(|phase| *phase != Phase::Loading)
-            .await;
+    /// Waits until the view is stale.
+    pub(super) async fn stale(&self) {
+        let mut phase = self.0.phase.subscribe();
+        _ = phase.wait_for(|phase| *phase == Phase::Stale).await;
     }
 
     /// Waits until the view is no longer current.
@@ -210,11 +302,27 @@ impl View {
         }
     }
 
+    /// Waits until the replica shows a command that the voters have acknowledged, and returns its
+    /// outcome. Returns `None` if that is no longer known, or after 10 s without progress.
+    pub async fn outcome(&self, revision: u64) -> Option<Outcome> {
+        let requested = self.follower().await_outcome(revision, Instant::now());
+        if let Some(requested) = requested {
+            self.0.wake.notify_one();
+            // The channel closes if the replica becomes full meanwhile.
+            if let Ok(outcome) = requested.await {
+                return outcome;
+            }
+        }
+        self.reaches(revision).await;
+        self.0.replica.outcome(revision)
+    }
+
     /// Follows the voters until the member stops.
     pub async fn run(self, link: impl Link) {
         let _stopped = Stopped(&self);
         let mut poll: Response<'_> = None;
         let mut confirm: Response<'_> = None;
+        let mut trial: Response<'_> = None;
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut marks = link.marks();
         self.follower()
@@ -226,6 +334,7 @@ impl View {
                 let action = follower.next(now);
                 poll.take_if(|_| !follower.is_in_flight(Lane::Poll));
                 confirm.take_if(|_| !follower.is_in_flight(Lane::Confirm));
+                trial.take_if(|_| !follower.is_in_flight(Lane::Trial));
                 self.publish(&follower, now);
                 action
             };
@@ -235,10 +344,10 @@ impl View {
                     voter,
                     request,
                 } => {
-                    let slot = if lane == Lane::Poll {
-                        &mut poll
-                    } else {
-                        &mut confirm
+                    let slot = match lane {
+                        Lane::Poll => &mut poll,
+                        Lane::Confirm => &mut confirm,
+                        Lane::Trial => &mut trial,
                     };
                     *slot = Some(Box::pin(link.call(lane, voter, request)));
                 }
@@ -256,6 +365,7 @@ impl View {
                         biased;
                         result = response(&mut confirm) => (Lane::Confirm, result),
                         result = response(&mut poll) => (Lane::Poll, result),
+                        result = response(&mut trial) => (Lane::Trial, result),
                         Ok(()) = marks.changed() => {
                             let marks = marks.borrow_and_update().clone();
                             self.follower().set_marks(marks, Instant::now());
@@ -272,6 +382,7 @@ impl View {
 
     fn publish(&self, follower: &Follower, now: Instant) {
         let phase = match follower.freshness(now) {
+            _ if follower.is_idle() => Phase::Idle,
             Freshness::Loading if follower.is_voter_too_old() => Phase::Refused,
             Freshness::Loading => Phase::Loading,
             Freshness::Current => Phase::Current,
@@ -282,6 +393,10 @@ impl View {
             self.0.phase.send_replace(phase);
             log_change(before, phase, follower);
         }
+        let progress = follower.progress();
+        self.0
+            .progress
+            .send_if_modified(|current| std::mem::replace(current, progress) != progress);
         let tickets = follower.tickets();
         let abandoned = follower.abandoned_revision();
         self.0
@@ -321,6 +436,7 @@ impl Drop for Stopped<'_> {
             abandoned_revision,
             ..
         } = &*self.0.0;
+        self.0.follower().stop();
         phase.send_replace(Phase::Stopped);
         abandoned_revision.send_replace(u64::MAX);
         tickets.send_modify(|progress| progress.failed = u64::MAX);

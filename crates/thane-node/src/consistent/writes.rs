@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane_core::CommandError;
-use thane_core::consistent::{Command, ConsistentStore, Outcome, Pair, SessionId, Step};
+use thane_core::consistent::{Check, Command, ConsistentStore, Outcome, Pair, SessionId, Step};
 
 use super::unchanged::Reduced;
 use super::{ConsistentError, ConsistentKv, handover};
@@ -133,9 +133,7 @@ impl ConsistentKv {
     }
 
     pub(super) async fn outcome(&self, revision: u64) -> Decided {
-        let view = self.node().view();
-        view.reaches(revision).await;
-        match view.replica().outcome(revision) {
+        match self.node().view().outcome(revision).await {
             Some(Outcome::Done(pairs)) => Ok(pairs),
             Some(Outcome::Refused(refusals)) => Err(ConsistentError::Refused(refusals)),
             None => Err(ConsistentError::OutcomeUnknown),
@@ -154,23 +152,39 @@ async fn wait_for_room(ticket: &Ticket, write: &KeysWrite) -> Result<(), Command
 
 /// Returns the sessions whose locks this command may free.
 fn releasing_sessions(command: &Command, store: &ConsistentStore) -> Vec<SessionId> {
-    let steps = match command {
-        Command::End(session) => return vec![*session],
-        Command::Transact(steps) => steps,
-        _ => return Vec::new(),
+    match command {
+        Command::End(session) => vec![*session],
+        Command::Transact(steps) => released_by(steps, store),
+        _ => Vec::new(),
+    }
+}
+
+/// Like [`releasing_sessions`], for a transaction. A partial replica has the locks of the sessions
+/// that are renewed through its member, and those are the ones that matter.
+pub(super) fn released_by(steps: &[Step], store: &ConsistentStore) -> Vec<SessionId> {
+    let checked_holder = |deleted: &Arc<str>| {
+        steps.iter().find_map(|step| match step {
+            Step::Check {
+                key,
+                is: Check::HeldBy(session),
+            } if key == deleted => Some(*session),
+            _ => None,
+        })
     };
     let mut sessions = Vec::new();
     for step in steps {
         match step {
             Step::Release { session, .. } => sessions.push(*session),
             Step::Delete { key, .. } => {
-                let holder = store.get(key).and_then(|pair| pair.holder);
-                sessions.extend(holder.map(|holder| holder.session));
+                let holder = store.cached_pairs().get(key).and_then(|pair| pair.holder);
+                let holder = holder.map(|holder| holder.session);
+                sessions.extend(holder.or_else(|| checked_holder(key)));
             }
             Step::DeleteTree(prefix) => {
-                let holds_one =
-                    |id: &SessionId| store.locks_of(*id).any(|key| key.starts_with(&**prefix));
-                sessions.extend(store.sessions().map(|(id, _)| id).filter(holds_one));
+                let locks = store.cached_locks();
+                let deleted = locks.filter(|(_, key)| key.starts_with(&**prefix));
+                sessions.extend(deleted.map(|(session, _)| *session));
+                sessions.dedup();
             }
             _ => {}
         }

@@ -53,7 +53,7 @@ pub(super) use self::remote::serve;
 use self::table::Table;
 use crate::Error;
 use crate::access::{Authorizer, Kind, Level, Need, Principal, TokenId};
-use crate::consistent::{ConsistentKv, Scope, SessionId};
+use crate::consistent::{ConsistentKv, Part, Scope, SessionId, Usage};
 use crate::kv::{Action, Edit, Watch};
 use crate::node::Node;
 use crate::sync::lock;
@@ -329,6 +329,15 @@ impl PreparedQueries {
         }
     }
 
+    /// Like [`PreparedQueries::run_upkeep`], but starts only once this node has a full replica for
+    /// some other reason, as every voter does.
+    #[doc(hidden)]
+    pub async fn run_upkeep_with_full_replica(self) {
+        if let Some(consistent) = self.node.full_replica().await {
+            self.run_upkeep(consistent).await;
+        }
+    }
+
     async fn delete_orphans(&self, consistent: &ConsistentKv) -> Result<(), Error> {
         let has_ended =
             |session: SessionId| consistent.read(|store| store.session(session).is_none());
@@ -359,7 +368,8 @@ impl PreparedQueries {
         let Some(session) = definition.session else {
             return Ok(());
         };
-        let consistent = self.node.consistent_kv().await?;
+        let parts = [Part::Session(session)];
+        let consistent = self.node.consistent_parts(&parts, Usage::Internal).await?;
         consistent.catch_up().await?;
         if consistent.read(|store| store.session(session).is_none()) {
             return Err(Error::invalid(format!("invalid session \"{session}\"")));

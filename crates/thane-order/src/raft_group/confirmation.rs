@@ -11,7 +11,7 @@ use std::time::Duration;
 use openraft::ReadPolicy;
 use thane::sync::lock;
 use thane::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question, service};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::RaftGroup;
 use crate::member::{Member, PlantedBug};
@@ -25,7 +25,7 @@ const ROUND_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Evidence that the replica had every committed command at some time.
 #[derive(Debug, Clone)]
 pub(super) struct Confirmation {
-    leader: String,
+    pub(super) leader: String,
     pub(super) revision: u64,
     at: Instant,
 }
@@ -60,12 +60,22 @@ pub(super) struct Confirmations {
 impl<M: Member> RaftGroup<M> {
     /// Waits until the replica has every command that was committed before the call.
     pub(super) async fn confirm(self: &Arc<Self>) -> Confirmed {
+        self.confirm_spaced(Duration::ZERO).await
+    }
+
+    /// Like [`RaftGroup::confirm`], but starts no round within `gap` of the last one, so that more
+    /// callers share each.
+    pub(super) async fn confirm_spaced(self: &Arc<Self>, gap: Duration) -> Confirmed {
         let Confirmations {
             started,
             last_round,
             last_success,
         } = &self.confirmations;
         let too_early = started.load(Ordering::SeqCst);
+        let due = lock(last_success).as_ref().map(|last| last.at + gap);
+        if let Some(due) = due.filter(|due| *due > Instant::now()) {
+            sleep_until(due).await;
+        }
         let mut last_round = last_round.lock().await;
         if let Some((_, result)) = last_round.as_ref().filter(|(round, _)| *round > too_early) {
             return result.clone();
@@ -87,6 +97,23 @@ impl<M: Member> RaftGroup<M> {
             Some(last) => Ok(last),
             None => self.confirm().await,
         }
+    }
+
+    /// Like [`RaftGroup::confirmed_within`], with a [last resort](RaftGroup::last_resort).
+    pub(super) async fn confirmed_for(
+        self: &Arc<Self>,
+        hints: &Hints,
+        age_max: Duration,
+    ) -> Confirmed {
+        let confirmed = self.confirmed_within(age_max).await;
+        confirmed.or_else(|refusal| self.last_resort(hints, refusal))
+    }
+
+    /// Returns the last confirmation, however old, if the member accepts stale data. A voter that no
+    /// leader has confirmed since it started has none, because its disk may be an old copy.
+    pub(super) fn last_resort(&self, hints: &Hints, refusal: Answer) -> Confirmed {
+        let last = lock(&self.confirmations.last_success).clone();
+        last.filter(|_| hints.accepts_stale).ok_or(refusal)
     }
 
     /// Whether a leader has confirmed the keys since this voter started.

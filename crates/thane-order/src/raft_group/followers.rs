@@ -17,11 +17,11 @@ use crate::network::PART_BYTES;
 
 /// Maximum time that a poll is held. Earlier releases request a longer wait, and would be slow to
 /// notice a lost quorum.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The age at which a confirmation is renewed, and the age at which it becomes too old to serve
 /// commands.
-const RENEW_AFTER: Duration = Duration::from_millis(500);
-const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(3);
+pub(super) const RENEW_AFTER: Duration = Duration::from_millis(500);
+pub(super) const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(3);
 /// Approximate maximum size of a response to a poll. It is small, because members use a short
 /// timeout to detect a dead voter.
 const POLL_BYTES: usize = 128 << 10;
@@ -105,7 +105,10 @@ impl<M: Member> RaftGroup<M> {
         if !self.can_continue(position) {
             // The member may just be ahead of this voter, in which case a snapshot would roll it
             // back.
-            let confirmation = self.confirm().await?;
+            let confirmation = match self.confirm().await {
+                Err(refusal) if position == Position::default() => self.last_resort(hints, refusal),
+                confirmed => confirmed,
+            }?;
             if !self.can_continue(position) {
                 let answer = if hints.can_share {
                     Answer::Snapshot {
@@ -120,13 +123,9 @@ impl<M: Member> RaftGroup<M> {
                 return Ok(confirmation.assurance().after(&answer));
             }
         }
-        self.confirmed_within(CONFIRMATION_AGE_MAX).await?;
-        let is_idle = timeout(
-            wait.min(WAIT_MAX),
-            replica.reaches(position.revision.saturating_add(1)),
-        )
-        .await
-        .is_err();
+        self.confirmed_for(hints, CONFIRMATION_AGE_MAX).await?;
+        let next = replica.reaches(position.revision.saturating_add(1));
+        let is_idle = !hints.accepts_stale && timeout(wait.min(WAIT_MAX), next).await.is_err();
         // New commands must not wait for a round trip to the leader.
         let confirmation = self
             .confirmed_within(if is_idle { RENEW_AFTER } else { Duration::MAX })

@@ -1,5 +1,6 @@
-//! The leader's responses to renewals. They report on each session, so that its holder does not
-//! depend on a replica that may be far behind.
+//! The leader's responses to renewals. It normally [extends](crate::extensions) the leases without
+//! the log, so that a renewal costs other members nothing. The response reports on each session, so
+//! that its holder does not depend on a replica that may be far behind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,21 +8,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane::consistent::SessionId;
 use thane::sync::lock;
-use thane::topics::authority::{Answer, SessionReport};
+use thane::topics::authority::{Answer, SessionReport, Standing};
 use thane_wire::wire;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::confirmation::Confirmation;
 use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
 use crate::member::Member;
 use crate::types::Proposal;
 
-/// How long renewals wait for the log before the leader extends their leases without it. The
+/// How long renewals that need the log wait for it before their leases are extended anyway. The
 /// shortest lease leaves a third of a second for a renewal.
 const LOG_WAIT: Duration = Duration::from_millis(300);
-/// Maximum time for the round of heartbeats that an extension needs.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
+/// Minimum time between two rounds of heartbeats for renewals. With thousands of members, a round
+/// for each renewal would take more CPU time than the renewals themselves.
+const ROUND_GAP: Duration = Duration::from_millis(10);
 
 /// The renewals in one request.
 #[derive(Debug)]
@@ -43,37 +46,50 @@ impl Renewals {
 }
 
 impl<M: Member> RaftGroup<M> {
-    /// Offers a proposal that consists of renewals. The future responds once they are committed, or
-    /// once their leases were extended without the log.
-    pub(super) fn renew(
-        self: &Arc<Self>,
+    /// Responds to a proposal that consists of renewals.
+    pub(super) async fn renew(
+        self: Arc<Self>,
         proposal: Proposal,
         renewals: Renewals,
         respond: Respond,
-    ) -> impl Future<Output = ()> + use<M> {
+    ) {
+        let may_skip_log = renewals.wants_report
+            && self.cannot_lead().is_none()
+            && self.may_renew_without_log().await;
+        if may_skip_log {
+            match self.extend(&renewals.sessions).await {
+                // Only the log can tell whether such a renewal precedes the expiry.
+                Ok(report) if report.sessions.contains(&Standing::Expiring) => {}
+                Ok(report) => return respond(renewals.encode(Answer::Busy, &report)),
+                Err(refusal) => return respond(refusal.encode()),
+            }
+        }
+        let respond = self.in_doubt_if_dropped(respond);
+        respond(self.renew_with_log(proposal, &renewals).await);
+    }
+
+    /// Returns the response once the renewals are committed, or once their leases were extended
+    /// because the log is slow.
+    async fn renew_with_log(self: &Arc<Self>, proposal: Proposal, renewals: &Renewals) -> Bytes {
         let (logged, response) = oneshot::channel();
         self.offer(proposal, IsFor::Keys, Box::new(|it| _ = logged.send(it)));
-        let respond = self.in_doubt_if_dropped(respond);
-        let group = Arc::clone(self);
-        async move {
-            let committed = async {
-                let response = response.await.unwrap_or(Answer::UNKNOWN);
-                match Answer::decode(&response) {
-                    Ok(answer @ Answer::Published { .. }) => group.report(answer, &renewals),
-                    // The log is too far behind to take the renewals at all.
-                    Ok(Answer::Busy) => group.extend(&renewals).await.unwrap_or(response),
-                    _ => response,
-                }
-            };
-            let extended = async {
-                sleep(LOG_WAIT).await;
-                group.extend(&renewals).await
-            };
-            respond(tokio::select! {
-                biased;
-                response = committed => response,
-                Some(response) = extended => response,
-            });
+        let committed = async {
+            let response = response.await.unwrap_or(Answer::UNKNOWN);
+            match Answer::decode(&response) {
+                Ok(answer @ Answer::Published { .. }) => self.report(answer, renewals),
+                // The log is too far behind to take the renewals at all.
+                Ok(Answer::Busy) => self.extend_instead(renewals).await.unwrap_or(response),
+                _ => response,
+            }
+        };
+        let extended = async {
+            sleep(LOG_WAIT).await;
+            self.extend_instead(renewals).await
+        };
+        tokio::select! {
+            biased;
+            response = committed => response,
+            Some(response) = extended => response,
         }
     }
 
@@ -84,17 +100,31 @@ impl<M: Member> RaftGroup<M> {
         renewals.encode(answer, &report)
     }
 
-    /// Extends leases without the log. Returns `None` if the member has to wait for the log after
-    /// all. Releases that know nothing of extensions read the response as busy, and retry.
-    async fn extend(&self, renewals: &Renewals) -> Option<Bytes> {
-        if !self.is_up_to_date(QUORUM_TIMEOUT).await || !self.has_epoch(self.term()) {
-            return None;
+    /// Extends leases without the log, once a quorum has confirmed that this voter still leads. That
+    /// check begins after the request has arrived, so any later leader starts its timers later too.
+    async fn extend(self: &Arc<Self>, sessions: &[SessionId]) -> Result<SessionReport, Answer> {
+        let Confirmation { leader, .. } = self.confirm_spaced(ROUND_GAP).await?;
+        if leader != self.member.name() {
+            return Err(Answer::Led(Some(leader)));
         }
-        let report = self.shared.replica.read(|store| {
+        if let Some(refusal) = self.cannot_decide() {
+            return Err(refusal);
+        }
+        Ok(self.shared.replica.read(|store| {
             let mut extensions = lock(&self.extensions);
             let extend = |id| extensions.extend(store, id, Instant::now());
-            SessionReport::of(store, &renewals.sessions, extend)
-        });
+            SessionReport::of(store, sessions, extend)
+        }))
+    }
+
+    /// Extends the leases of renewals that wait for the log. Returns `None` if the member has to wait
+    /// after all. Releases that know nothing of extensions read the response as busy, and retry.
+    async fn extend_instead(self: &Arc<Self>, renewals: &Renewals) -> Option<Bytes> {
+        // The shared round must not be canceled when the log wins the race.
+        let group = Arc::clone(self);
+        let sessions = renewals.sessions.clone();
+        let extension = tokio::spawn(Box::pin(async move { group.extend(&sessions).await }));
+        let report = extension.await.ok()?.ok()?;
         let is_understood = renewals.wants_report || report.is_all_renewed();
         is_understood.then(|| renewals.encode(Answer::Busy, &report))
     }

@@ -186,7 +186,9 @@ impl<M: Member> RaftGroup<M> {
                             wants_report: hints.sessions == sessions,
                             sessions,
                         };
-                        tasks.spawn(Box::pin(self.renew(proposal, renewals, answer)));
+                        tasks.spawn(Box::pin(
+                            Arc::clone(&self).renew(proposal, renewals, answer),
+                        ));
                     } else if proposal
                         .commands()
                         .any(|command| Command::needs_admission(command))
@@ -207,7 +209,7 @@ impl<M: Member> RaftGroup<M> {
                     tasks.spawn(Box::pin(async move {
                         answer(
                             raft_group
-                                .respond(question, &hints)
+                                .respond(by, question, &hints)
                                 .await
                                 .unwrap_or_else(|it| it.encode()),
                         );
@@ -267,13 +269,24 @@ impl<M: Member> RaftGroup<M> {
 
     /// Returns the encoded response. The error is a response too, for a request that this voter
     /// cannot serve.
-    async fn respond(self: &Arc<Self>, question: Question, hints: &Hints) -> Result<Bytes, Answer> {
+    async fn respond(
+        self: &Arc<Self>,
+        by: String,
+        question: Question,
+        hints: &Hints,
+    ) -> Result<Bytes, Answer> {
         let require_leader = || self.cannot_lead().map_or(Ok(()), Err);
         Ok(match question {
             Question::Status => Answer::Status(Box::new(self.status().await)).encode(),
             Question::Follow { position, wait_ms } => {
-                self.follow(position, Duration::from_millis(wait_ms), hints)
-                    .await?
+                let wait = Duration::from_millis(wait_ms);
+                match &hints.wanted {
+                    Some(wanted) => {
+                        self.serve_parts(by, (position, wait), hints, wanted)
+                            .await?
+                    }
+                    None => self.follow(position, wait, hints).await?,
+                }
             }
             Question::Snapshot { revision, offset } => {
                 self.snapshot_part(revision, offset).await.encode()

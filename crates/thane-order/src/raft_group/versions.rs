@@ -9,17 +9,20 @@ use std::time::Duration;
 use thane::consistent::Command;
 use thane::sync::lock;
 use thane::topics::authority::Answer;
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
 use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
 use crate::member::Member;
-use crate::types::{LARGE_TRANSACTIONS, Proposal, VoterResponse};
+use crate::types::{LARGE_TRANSACTIONS, Proposal, UNLOGGED_RENEWALS, VoterResponse};
 
 /// How long a voter may take to report its version.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a leader admits large transactions before it checks the voters again.
+/// How long a leader relies on the voters' versions before it checks them again.
 const ADMISSION_TTL: Duration = Duration::from_secs(30);
+/// How long a renewal waits for a leader's first check of the voters, before it uses the log.
+const FIRST_CHECK_WAIT: Duration = Duration::from_millis(100);
 
 /// Whether the other voters can read a version of the log.
 #[derive(Debug)]
@@ -36,7 +39,45 @@ pub(super) enum Support {
 #[derive(Debug, Default)]
 pub(super) struct Admission(Mutex<Option<Instant>>);
 
+/// The last check of whether all voters support [`UNLOGGED_RENEWALS`].
+#[derive(Debug, Default)]
+pub(super) struct UnloggedRenewals {
+    started: Mutex<Option<Instant>>,
+    is_supported: watch::Sender<Option<bool>>,
+}
+
 impl<M: Member> RaftGroup<M> {
+    /// Whether renewals may bypass the log. The check is repeated in the background.
+    pub(super) async fn may_renew_without_log(self: &Arc<Self>) -> bool {
+        let UnloggedRenewals {
+            started,
+            is_supported,
+        } = &self.unlogged_renewals;
+        let is_due = {
+            let mut started = lock(started);
+            started.take_if(|at| at.elapsed() >= ADMISSION_TTL);
+            let is_due = started.is_none();
+            started.get_or_insert_with(Instant::now);
+            is_due
+        };
+        if is_due {
+            tokio::spawn(Box::pin(Arc::clone(self).check_unlogged_renewals()));
+        }
+        let mut result = is_supported.subscribe();
+        let checked = timeout(FIRST_CHECK_WAIT, result.wait_for(Option::is_some)).await;
+        matches!(checked, Ok(Ok(it)) if *it == Some(true))
+    }
+
+    async fn check_unlogged_renewals(self: Arc<Self>) {
+        let check = &self.unlogged_renewals;
+        match self.support_for(UNLOGGED_RENEWALS).await {
+            Support::Complete => _ = check.is_supported.send_replace(Some(true)),
+            Support::MissingOn(_) => _ = check.is_supported.send_replace(Some(false)),
+            // The next renewal checks again.
+            Support::Unknown => *lock(&check.started) = None,
+        }
+    }
+
     pub(super) async fn support_for(&self, version: u32) -> Support {
         let hello = self.setup.hello(false);
         let mut support = Support::Complete;

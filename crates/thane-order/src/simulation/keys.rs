@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane::consistent::{
-    Command, ConsistentStore, OnEnd, Outcome, RestoreReply, RestoreStep, Session, SessionId, Step,
+    Command, ConsistentStore, OnEnd, Outcome, Part, RestoreReply, RestoreStep, Session, SessionId,
+    Step,
 };
 use thane::topics::Authority;
 use thane::topics::authority::{KEYS_TOPIC, Standing, service};
@@ -26,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_millis(800);
 /// The key that all clients write, and the lock that they compete for.
 pub(super) const REGISTER: &str = "register";
-const LOCK: &str = "lock";
+pub(super) const LOCK: &str = "lock";
 /// The lease of a session, and the time that a client works with the lock before it renews the
 /// session.
 const LEASE: Duration = Duration::from_secs(1);
@@ -107,8 +108,7 @@ impl Client {
         };
         self.world.views.acknowledge(revision);
         let view = self.world.views.get(self.home)?;
-        timeout(TIMEOUT, view.reaches(revision)).await.ok()?;
-        view.replica().outcome(revision)
+        timeout(TIMEOUT, view.outcome(revision)).await.ok()?
     }
 
     /// Renews a session, and returns whether the leader reports that it holds the lock with this
@@ -143,6 +143,8 @@ impl Client {
     pub(super) async fn read(&self) -> Option<Option<u64>> {
         let view = self.world.views.get(self.home)?;
         timeout(TIMEOUT, view.catch_up()).await.ok()?.ok()?;
+        let parts = [Part::Key(REGISTER.into())];
+        timeout(TIMEOUT, view.covered(&parts)).await.ok()?;
         Some(
             view.replica()
                 .read(|store| store.get(REGISTER).and_then(|pair| number_in(&pair.value))),
@@ -160,6 +162,7 @@ pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
         let backup = world
             .views
             .get(home)
+            .filter(|view| view.replica().read(|store| store.coverage().is_none()))
             .map(|view| view.replica().read(ConsistentStore::backup));
         sleep(Duration::from_millis(rng.between(1000, 8000) as u64)).await;
         if !world.publishes() {

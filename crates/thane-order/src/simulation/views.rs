@@ -8,17 +8,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane::Freshness;
 use thane::calls::CallError;
-use thane::consistent::{Lane, Link, Scope, View};
+use thane::consistent::{ConsistentStore, Lane, Link, Part, Scope, View};
 use thane::sync::lock;
 use thane::topics::authority::service;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::hosts::{Bug, World};
-use super::keys::REGISTER;
+use super::keys::{LOCK, REGISTER};
 
 /// Members that never vote.
 pub(super) const NON_VOTERS: [&str; 2] = ["x", "y"];
+/// The member whose replica is partial.
+const PARTIAL: &str = NON_VOTERS[1];
 /// A current replica has every write that was acknowledged this long ago.
 const CURRENT_WITHIN: Duration = Duration::from_secs(5);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
@@ -62,7 +64,12 @@ impl Views {
     }
 
     pub(super) fn start(&self, world: &Arc<World>, name: &str) {
-        let view = View::new(name);
+        let view = if name == PARTIAL {
+            View::partial(name, Instant::now())
+        } else {
+            View::new(name)
+        };
+        view.keep(&[REGISTER, LOCK].map(|key| Part::Key(key.into())));
         let mut tasks = JoinSet::new();
         tasks.spawn(view.clone().run(SimLink {
             world: Arc::clone(world),
@@ -112,6 +119,15 @@ impl Views {
                 .wrong
                 .insert(format!("reads at {name} went back in time"));
         }
+        if name == PARTIAL
+            && state
+                .running
+                .values()
+                .any(|(other, _)| differs(view, other))
+        {
+            let problem = "a partial replica differs from a full one at the same position";
+            state.wrong.insert(problem.to_owned());
+        }
         let old = state
             .acknowledged
             .partition_point(|(at, _)| at.elapsed() > CURRENT_WITHIN);
@@ -155,8 +171,20 @@ impl Views {
 }
 
 fn register(view: &View) -> Option<Bytes> {
-    view.replica()
-        .read(|store| store.get(REGISTER).map(|pair| pair.value.clone()))
+    let pair = |store: &ConsistentStore| store.cached_pairs().get(REGISTER).cloned();
+    view.replica().read(pair).map(|pair| pair.value)
+}
+
+/// Whether two replicas at the same position disagree about what the partial one holds.
+fn differs(partial: &View, full: &View) -> bool {
+    let read = |store: &ConsistentStore| {
+        let keys = [REGISTER, LOCK];
+        let state = |key| (store.get(key).cloned(), store.is_delayed(key));
+        let is_covered = keys.iter().all(|key| store.covers_key(key));
+        is_covered.then(|| (store.position(), keys.map(state), store.bytes()))
+    };
+    let both = partial.replica().read(read).zip(full.replica().read(read));
+    both.is_some_and(|(partial, full)| partial.0 == full.0 && partial != full)
 }
 
 /// Watches the register with one subscription for the whole run of the member, and samples its

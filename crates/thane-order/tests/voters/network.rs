@@ -1,6 +1,7 @@
 //! Voters and their storage under the faults of a test network.
 
 mod overload;
+mod partial;
 mod renewals;
 
 use std::time::Duration;

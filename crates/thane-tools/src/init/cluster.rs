@@ -150,13 +150,20 @@ impl Cluster {
             ),
             Kind::Group => ("any machine that is not a voter".to_owned(), String::new()),
         };
+        let keep_prefixes = match host.kind {
+            Kind::Voter => "",
+            Kind::Group => {
+                "# This agent holds only the consistent keys that it uses, and those with these \
+                 prefixes. [\"\"] holds all.\nkeep_prefixes = []\n"
+            }
+        };
         format!(
             "# Written by 'thane init' for {subject}. Copy it to /etc/thane.d, and keep it \
              secret.\n\
              {node_name}voters = {}\n\
              retry_join = {}\n\
              kv = {}\n\
-             \n\
+             {keep_prefixes}\n\
              {FIXED_SETTINGS}\n\
              operator_public_keys = {}\n\
              \n\

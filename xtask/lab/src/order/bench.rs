@@ -3,6 +3,7 @@
 
 mod clients;
 mod cluster;
+pub(crate) mod crowd;
 mod delete;
 mod large;
 mod queue;

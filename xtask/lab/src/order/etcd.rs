@@ -149,6 +149,43 @@ impl Etcd {
     }
 }
 
+/// A call whose messages go both ways.
+pub(super) struct Stream {
+    requests: h2::SendStream<Bytes>,
+    response: h2::client::ResponseFuture,
+    body: Option<h2::RecvStream>,
+}
+
+impl Stream {
+    /// Renews a lease, and returns whether it still exists.
+    pub(super) async fn renew(&mut self, lease: u64) -> Result<bool> {
+        let response = self.exchange(&integer_field(1, lease)).await?;
+        // The remaining time follows the ID, unless it is 0.
+        Ok(!response.ends_with(&integer_field(2, lease)))
+    }
+
+    /// Sends a message, and returns the next data, which is a whole response if that is short.
+    async fn exchange(&mut self, message: &[u8]) -> Result<Bytes> {
+        self.requests.send_data(framed(message), false)?;
+        let body = match &mut self.body {
+            Some(body) => body,
+            None => self.body.insert((&mut self.response).await?.into_body()),
+        };
+        let data = body.data().await.context("etcd has ended the stream")??;
+        body.flow_control().release_capacity(data.len())?;
+        Ok(data)
+    }
+}
+
+/// gRPC puts a byte and a length before each message.
+fn framed(message: &[u8]) -> Bytes {
+    let mut body = BytesMut::new();
+    body.put_u8(0);
+    body.put_u32(message.len() as u32);
+    body.put_slice(message);
+    body.freeze()
+}
+
 /// A bytes field in a Protocol Buffers message.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2][..], &varint(bytes.len() as u64), bytes].concat()
@@ -219,21 +256,40 @@ impl Etcd {
             .map(drop)
     }
 
-    /// Calls a method, given as `SERVICE/METHOD`.
-    async fn call(&mut self, method: &str, message: &[u8]) -> Result<Vec<u8>> {
-        // gRPC puts a byte and a length before each message.
-        let mut body: BytesMut = BytesMut::new();
-        body.put_u8(0);
-        body.put_u32(message.len() as u32);
-        body.put_slice(message);
+    /// Watches these keys until the result is dropped.
+    pub(super) async fn watch(&mut self, keys: &[String]) -> Result<Stream> {
+        let mut stream = self.open("etcdserverpb.Watch/Watch").await?;
+        for key in keys {
+            let request = field(1, &field(1, key.as_bytes()));
+            stream.exchange(&request).await?;
+        }
+        Ok(stream)
+    }
+
+    /// Opens a stream for [renewals](Stream::renew).
+    pub(super) async fn keep_alive(&mut self) -> Result<Stream> {
+        self.open("etcdserverpb.Lease/LeaseKeepAlive").await
+    }
+
+    /// Starts to call a method, given as `SERVICE/METHOD`.
+    async fn open(&mut self, method: &str) -> Result<Stream> {
         let request = http::Request::post(format!("{}/{method}", self.uri))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(())?;
         let mut ready: SendRequest<Bytes> = self.requests.clone().ready().await?;
-        let (response, mut stream) = ready.send_request(request, false)?;
-        stream.send_data(body.freeze(), true)?;
-        let mut answer = response.await?.into_body();
+        let (response, requests) = ready.send_request(request, false)?;
+        Ok(Stream {
+            requests,
+            response,
+            body: None,
+        })
+    }
+
+    async fn call(&mut self, method: &str, message: &[u8]) -> Result<Vec<u8>> {
+        let mut stream = self.open(method).await?;
+        stream.requests.send_data(framed(message), true)?;
+        let mut answer = stream.response.await?.into_body();
         let mut received = Vec::new();
         while let Some(data) = answer.data().await {
             let data = data?;

@@ -4,12 +4,12 @@ use super::*;
 use crate::voters::Folders;
 
 impl Agent {
-    fn consul(&self, method: &str, path: &str, body: &str) -> Response {
+    pub(super) fn consul(&self, method: &str, path: &str, body: &str) -> Response {
         self.ask_with(method, &format!("/v1/{path}"), "", body)
     }
 
     /// Starts the only voter, `a`, and waits until it can write.
-    fn consul_voter(last: u8, folders: &Folders) -> Self {
+    pub(super) fn consul_voter(last: u8, folders: &Folders) -> Self {
         let bind = format!("-bind={}:7946", crate::loopback::own_host(last));
         let data = format!("-data-dir={}", folders.of("a"));
         let voter = Self::with_http(

@@ -50,7 +50,7 @@ impl ConsistentStore {
     /// process, so it is meaningless by the time a backup is restored. The values share their
     /// memory with the store.
     pub fn backup(&self) -> KeysBackup {
-        let pairs = self.pairs.iter().filter(|pair| {
+        let pairs = self.pairs().iter().filter(|pair| {
             let session = pair.holder.and_then(|holder| self.session(holder.session));
             session.is_none_or(|session| session.on_end == OnEnd::Release)
         });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::wire::{self, Form as _, Most, Reader, wire};
+use thane_wire::wire::{self, Form, Most, Reader, Unbounded, Wire, Writer, wire};
 
 use super::limits::{LARGE_STEPS_MAX, STEPS_MAX};
 use super::pair::{Copied, Pair};
@@ -205,6 +205,22 @@ wire! {
         8 Check { key, is }
     }
     enum Check { 0 Missing, 1 Modified(revision), 2 HeldBy(session) }
+    enum Outcome { 0 Done(pairs: Unbounded), 1 Refused(refusals: Most<LARGE_STEPS_MAX>) }
+    struct Refusal { step: Index, why }
+    enum Why { 0 NoSession(id), 1 Held, 2 Delayed, 3 NotHeld, 4 Changed, 5 Missing, 6 Exists, 7 Full, 8 Invalid }
+}
+
+/// Encodes the index of a step.
+struct Index;
+
+impl Form<usize> for Index {
+    fn write(index: &usize, w: &mut Writer<'_>) {
+        (*index as u64).write(w);
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<usize, DecodeError> {
+        u32::read(r, field).map(|index| index as usize)
+    }
 }
 
 impl Command {

@@ -1,4 +1,4 @@
-//! Limits on consistent keys, all of which every replica holds in memory.
+//! Limits on consistent keys, all of which every voter holds in memory.
 
 /// The capacity of a cluster that Thane 0.1.1 or earlier has created, until it is resized.
 ///

@@ -4,7 +4,7 @@
 //! a prefix, therefore take microseconds for any number of keys.
 
 use std::cmp::Ordering;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use std::{fmt, mem};
 
@@ -209,6 +209,27 @@ impl Pairs {
             }
         });
         node.pairs[first..].iter().chain(later.flatten())
+    }
+
+    /// Visits the pairs from the key `first` on that were modified after a revision, in key order,
+    /// until the visitor breaks. It skips whole subtrees that have none.
+    pub fn visit_modified(
+        &self,
+        first: &str,
+        since: u64,
+        visit: &mut dyn FnMut(&Pair) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        if self.modified() <= since {
+            return ControlFlow::Continue(());
+        }
+        let at = self.node.find(first).unwrap_or_else(|at| at);
+        for child in self.node.children.iter().skip(at) {
+            child.visit_modified(first, since, visit)?;
+        }
+        let pairs = self.node.pairs.iter().skip(at);
+        pairs
+            .filter(|pair| pair.modified > since)
+            .try_for_each(visit)
     }
 
     /// Returns the pairs with this prefix.

@@ -37,7 +37,8 @@ pub struct Session {
     /// The revision at which the session was opened. The store sets this field and the fields
     /// below.
     pub created: u64,
-    /// The revision of the last renewal.
+    /// The revision of the last renewal that went through the Raft log, or else of the opening. Most
+    /// renewals bypass the log, so this does not show whether a session is being renewed.
     pub renewed: u64,
     /// When the session was opened, in milliseconds since the Unix epoch.
     pub since: u64,
@@ -74,6 +75,11 @@ impl SessionId {
     /// Creates an ID from bytes, which should be random.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self { bytes }
+    }
+
+    #[doc(hidden)]
+    pub const fn to_bytes(self) -> [u8; 16] {
+        self.bytes
     }
 }
 
@@ -135,6 +141,7 @@ impl Session {
 impl ConsistentStore {
     /// The locks that a session holds.
     pub fn locks_of(&self, id: SessionId) -> impl Iterator<Item = &Arc<str>> {
+        self.assert_session(id);
         let begin: (SessionId, Arc<str>) = (id, "".into());
         self.locks
             .range(begin..)

@@ -65,7 +65,7 @@ impl ConsistentStore {
         let w = &mut Writer::rpc(&mut out);
         head.write(w.uint(VERSION));
         w.array(self.len());
-        self.pairs.iter().for_each(|pair| pair.write(w));
+        self.pairs().iter().for_each(|pair| pair.write(w));
         tail.write(w);
         out.into()
     }

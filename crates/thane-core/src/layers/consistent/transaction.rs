@@ -38,7 +38,7 @@ impl ConsistentStore {
     /// # Errors
     /// The reason why the condition does not hold.
     pub fn check(&self, key: &str, is: Check) -> Result<(), Why> {
-        match (is, self.pairs.get(key)) {
+        match (is, self.get(key)) {
             (Check::Missing, None) => Ok(()),
             (Check::Missing, Some(_)) => Err(Why::Exists),
             (_, None) => Err(Why::Missing),

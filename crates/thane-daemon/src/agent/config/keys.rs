@@ -411,6 +411,10 @@ keys! {
     KV: Text = "kv", flag(Storage, "kv") =>
         "Key space of 'thane kv', /v1/kv, templates, key handlers and the web UI: 'consistent' \
          (needs voters; required for Consul's locks) or 'store' (eventually consistent).";
+    KEEP_PREFIXES: List = "keep_prefixes", flag(Storage, "keep-prefix"), zero_counts() =>
+        "Prefix of consistent keys that this agent always holds. With this setting, even as an \
+         empty list, it holds other keys only while clients use them. The prefix '' loads all \
+         keys at startup.";
     HTTP_KV: Text = "http_kv", flag(Apis, "http-kv") =>
         "Key space of /v1/kv alone: 'store' (the default) or 'order' (consistent keys). Prefer \
          -kv.";

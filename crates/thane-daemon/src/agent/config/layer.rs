@@ -257,9 +257,14 @@ impl Layer {
     }
 
     pub(in crate::agent) fn list(&self, key: TypedKey<List>) -> &[String] {
+        self.list_if_set(key).unwrap_or_default()
+    }
+
+    /// Like [`Layer::list`], for a key for which an empty list counts.
+    pub(in crate::agent) fn list_if_set(&self, key: TypedKey<List>) -> Option<&[String]> {
         match self.settings.get(key.name) {
-            Some(Setting::List(elements)) => elements,
-            _ => &[],
+            Some(Setting::List(elements)) => Some(elements),
+            _ => None,
         }
     }
 

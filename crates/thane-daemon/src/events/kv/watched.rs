@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use thane::access::Principal;
 use thane::blocking::spawn_blocking;
-use thane::consistent::Scope;
+use thane::consistent::{Part, Scope, Usage};
 use thane::kv::{Entry, Kv, KvEvent, Watch};
 use thane::{CollectExt, Node};
 use thane_api::documents::store::value;
@@ -321,8 +321,9 @@ impl Follower {
 
     async fn run_consistent(self) {
         let mut has_warned = false;
+        let parts = [Part::Prefix(self.prefix().into())];
         let kv = loop {
-            match self.node.consistent_kv().await {
+            match self.node.consistent_parts(&parts, Usage::Client).await {
                 Ok(kv) => break kv,
                 Err(error) if !mem::replace(&mut has_warned, true) => {
                     warn!(target: "agent", "The handler of {} cannot run yet: {error}", self.pattern);

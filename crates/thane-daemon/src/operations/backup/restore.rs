@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use thane::access::{Access, Level, Need, Record};
-use thane::consistent::{ConsistentKv, KeysBackup, Position, REVISION_MARGIN};
+use thane::consistent::{ConsistentKv, KeysBackup, Part, Position, REVISION_MARGIN};
 use thane::identity::Admitted;
 use thane::kv::Kv;
 use thane::services::{external, prepared};
@@ -225,7 +225,7 @@ impl Caller {
                     return Ok(Source::Unrecognized);
                 }
                 // Topics can be restored without a quorum.
-                let open = OpenConsistentKeys(Consistency::Linearizable);
+                let open = OpenConsistentKeys(Vec::new(), Consistency::Linearizable);
                 let Ok(kv) = self.call(open).await else {
                     return Ok(Source::Unknown);
                 };
@@ -332,8 +332,11 @@ impl Caller {
         if let Some(keys) = backup.consistent {
             if has_voters {
                 plan.consistent = Some((
-                    self.call(OpenConsistentKeys(Consistency::Linearizable))
-                        .await?,
+                    self.call(OpenConsistentKeys(
+                        Part::everything(),
+                        Consistency::Linearizable,
+                    ))
+                    .await?,
                     keys,
                 ));
             } else if !keys.pairs.is_empty() {

@@ -1,6 +1,7 @@
 //! Taking a backup.
 
 use thane::access::{Access, Level, Need};
+use thane::consistent::Part;
 use thane::kv::Kv;
 use thane::kv::backup::history;
 use thane::services::{external, prepared};
@@ -88,7 +89,7 @@ impl Caller {
             && has_voters(node).await?
         {
             let kv = self
-                .call_if_enabled(OpenConsistentKeys(consistency))
+                .call_if_enabled(OpenConsistentKeys(Part::everything(), consistency))
                 .await?;
             backup.consistent = in_background(|| kv.map(|kv| kv.backup())).await?;
         }

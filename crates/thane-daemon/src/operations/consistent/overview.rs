@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thane::access::{Kind, Level, Principal};
-use thane::consistent::ConsistentStore;
+use thane::consistent::{ConsistentStore, Part, Usage};
 use thane::{Error, Freshness};
 use thane_api::doctor::WireForm as _;
 use thane_api::doctor::diagnosis::StoreNumbers;
 use thane_wire::rpc::ConsistentKeysStatus;
 use tokio::time::timeout;
 
-use crate::operations::{Context, Operation, View, order};
+use crate::operations::{Consistency, Context, Operation, View, order};
 
 /// Maximum time to wait for the replica. A small replica loads within this time, so that the page
 /// does not flicker.
 const LOADING_WAIT: Duration = Duration::from_millis(300);
 
-/// Reads the replica at a single revision, and starts following the voters if this agent is not
-/// doing so yet. The function must hide the keys that its principal may not read.
+/// Reads these parts of the replica at a single revision, and starts to load them if necessary.
+/// The function must hide the keys that its principal may not read.
 #[derive(Debug)]
-pub(crate) struct InspectConsistentKeys<F>(pub(crate) F);
+pub(crate) struct InspectConsistentKeys<F>(pub(crate) Vec<Part>, pub(crate) F);
 
 /// The result of [`InspectConsistentKeys`].
 #[derive(Debug)]
@@ -43,17 +43,20 @@ impl<T: Send, F: FnOnce(&ConsistentStore, &Principal) -> T + Send> Operation
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let node = cx.node();
         order::card(node).await?;
-        let kv = timeout(LOADING_WAIT, node.consistent_kv())
-            .await
-            .ok()
-            .and_then(Result::ok);
+        let kv = timeout(
+            LOADING_WAIT,
+            node.consistent_parts(&self.0, Usage::StaleRead),
+        )
+        .await
+        .ok()
+        .and_then(Result::ok);
         let freshness = node
             .consistent_freshness()
             .filter(|_| kv.is_some())
             .unwrap_or(Freshness::Loading);
         let contents = kv
             .filter(|_| freshness.is_loaded())
-            .map(|kv| kv.read(|store| self.0(store, cx.principal)));
+            .map(|kv| kv.read(|store| self.1(store, cx.principal)));
         Ok(Inspected {
             freshness,
             contents,
@@ -68,7 +71,7 @@ impl Operation for ConsistentKeysStatus {
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let kv = cx.node().consistent_kv().await?;
+        let kv = cx.read_parts(&[], Consistency::Local).await?;
         let (keys, bytes) = kv.read(|store| (store.len() as u64, store.bytes() as u64));
         let mut numbers = StoreNumbers {
             keys,

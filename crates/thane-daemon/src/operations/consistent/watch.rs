@@ -3,7 +3,7 @@
 
 use thane::Error;
 use thane::access::{Kind, Need};
-use thane::consistent::Scope;
+use thane::consistent::{Part, Scope};
 use thane_wire::rpc::{KeyUpdates, WatchConsistentKeys, WatchKeys};
 
 use crate::events::kv::PairWatch;
@@ -38,12 +38,9 @@ impl Operation for OpenWatch {
         } else {
             Scope::Prefix(self.prefix)
         };
-        Ok(PairWatch::new(
-            cx.node().consistent_kv().await?,
-            scope,
-            cx.principal.clone(),
-        )
-        .accepting_stale(self.is_stale))
+        let consistency = Consistency::unless_stale(self.is_stale);
+        let kv = cx.read_parts(&[Part::from(&scope)], consistency).await?;
+        Ok(PairWatch::new(kv, scope, cx.principal.clone()).accepting_stale(self.is_stale))
     }
 }
 
@@ -68,7 +65,10 @@ impl Operation for WatchConsistentKeys {
             wait_ns,
             is_stale,
         } = self;
-        let kv = cx.node().consistent_kv().await?;
+        let parts = [Part::Prefix(prefix.as_str().into())];
+        let kv = cx
+            .read_parts(&parts, Consistency::unless_stale(is_stale))
+            .await?;
         let open = |prefix: &str| {
             let watch = PairWatch::new(
                 kv.clone(),

@@ -450,6 +450,14 @@ async fn readings(node: &Node) -> Readings {
             drop_counters::RPC_RECORDS.total(),
         ),
         (
+            "agent_http_clients_refused",
+            drop_counters::HTTP_CLIENTS.total(),
+        ),
+        (
+            "agent_rpc_clients_refused",
+            drop_counters::RPC_CLIENTS.total(),
+        ),
+        (
             "agent_audit_lines_dropped",
             drop_counters::AUDIT_LINES.total(),
         ),

@@ -7,11 +7,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use thane::blocking::spawn_blocking;
+use thane::consistent::{ConsistentKv, Part, Usage};
 use thane::kv::{Entry, Value};
 use thane_api::doctor::diagnosis::HiddenKeys;
 use thane_api::doctor::hidden_keys::{COUNT_MAX, FILE, describe};
 use thane_api::key_space::{KeySpace, is_internal};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::operations::Agent;
@@ -19,6 +20,8 @@ use crate::operations::Agent;
 /// The interval between two counts for the log. It starts short, and doubles up to the maximum.
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Maximum time that `doctor` waits for the voters to say which keys they have.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The key space to compare with the other one. An agent that has always served the store by
 /// default has none.
@@ -28,18 +31,33 @@ fn served(agent: &Agent) -> Option<KeySpace> {
     (is_chosen || agent.has_switched_space.load(Ordering::Relaxed)).then_some(space)
 }
 
-/// Counts the keys that `thane kv move` would move. Returns `None` until both replicas have loaded.
+fn is_plain(entry: &Entry) -> bool {
+    matches!(entry.value, Value::Register(_)) && entry.ends.is_none() && !is_internal(&entry.key)
+}
+
+/// Counts the keys that `thane kv move` would move. Without a full replica, it asks the voters about
+/// the first keys of the store.
 pub(super) async fn count(agent: &Agent) -> Option<HiddenKeys> {
+    if let Some(consistent) = agent.node.consistent_kv_if_there() {
+        return count_with(agent, consistent).await;
+    }
+    served(agent).filter(|space| *space == KeySpace::Consistent)?;
+    let store = agent.node.kv();
+    let plain = store.list("").filter(is_plain).take(COUNT_MAX);
+    let parts: Vec<_> = plain.map(|entry| Part::Key(entry.key)).collect();
+    parts.first()?;
+    let opening = agent.node.consistent_parts(&parts, Usage::Internal);
+    count_with(agent, timeout(LOOKUP_TIMEOUT, opening).await.ok()?.ok()?).await
+}
+
+/// Returns `None` until the store has loaded.
+async fn count_with(agent: &Agent, consistent: ConsistentKv) -> Option<HiddenKeys> {
     let served = served(agent)?;
-    let consistent = agent.node.consistent_kv_if_there()?;
     let store = Some(agent.node.kv()).filter(|store| store.freshness().is_loaded())?;
-    let is_plain = |it: &Entry| {
-        matches!(it.value, Value::Register(_)) && it.ends.is_none() && !is_internal(&it.key)
-    };
     let counting = spawn_blocking(move || match served {
         KeySpace::Consistent => store
             .list("")
-            .filter(|it| is_plain(it) && consistent.get(&it.key).is_none())
+            .filter(|it| is_plain(it) && is_missing(&consistent, &it.key))
             .take(COUNT_MAX)
             .count(),
         KeySpace::Store => {
@@ -57,6 +75,10 @@ pub(super) async fn count(agent: &Agent) -> Option<HiddenKeys> {
         count,
         has_switched,
     })
+}
+
+fn is_missing(consistent: &ConsistentKv, key: &str) -> bool {
+    consistent.read(|store| store.covers_key(key) && store.get(key).is_none())
 }
 
 /// Detects a change of key space since the last run, and logs a warning whenever keys become
@@ -78,13 +100,16 @@ pub(crate) async fn warn_of_hidden_keys(agent: Arc<Agent>, data_dir: Option<Path
     let mut has_warned = false;
     while served(&agent).is_some() {
         let needs_replica =
-            space == KeySpace::Consistent || agent.has_switched_space.load(Ordering::Relaxed);
+            agent.has_switched_space.load(Ordering::Relaxed) && !node.wants_partial_replica();
         if needs_replica && matches!(node.authority().await, Ok(Some(_))) {
             // An agent that may not have a replica stays without one, and its clients get the
             // reason.
             _ = node.consistent_kv().await;
         }
-        if let Some(hidden) = count(&agent).await {
+        // Only `doctor` is worth a request to the voters.
+        if let Some(consistent) = node.consistent_kv_if_there()
+            && let Some(hidden) = count_with(&agent, consistent).await
+        {
             if let Some((problem, remedy)) =
                 describe(&hidden).filter(|_| hidden.count > 0 && !has_warned)
             {

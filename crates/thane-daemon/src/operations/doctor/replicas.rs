@@ -1,10 +1,12 @@
 //! The sections of a diagnosis that describe the agent's replicas.
 
-use thane::Freshness;
+use thane::consistent::Part;
 use thane::consistent::limits::SESSIONS_MAX;
 use thane::kv::limits::{SYSTEM_BYTES_MAX, SYSTEM_KEYS_MAX};
+use thane::{Freshness, Node};
 use thane_api::backup::RESTORE_MARKER;
 use thane_api::doctor::diagnosis::{Diagnosis, Replica};
+use thane_term::format::plural;
 
 use super::survey::{self, Survey};
 use crate::events::kv::Store;
@@ -60,12 +62,40 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         (replica.bytes, replica.bytes_max) = usage(used.bytes, used.bytes_max);
         (replica.sessions, replica.sessions_max) = usage(used.sessions, SESSIONS_MAX);
     }
+    diagnosis.replica_consistent.partial = describe_partial(&agent.node);
     diagnosis.hidden_keys = super::hidden_keys::count(agent)
         .await
         .filter(|hidden| hidden.count > 0);
     diagnosis.http_kv = survey::http_kv_settings(agent, survey);
     diagnosis.survey.skipped = survey.skipped as u64;
     diagnosis.survey.unset = survey.unset as u64;
+}
+
+/// Describes what the replica holds, if the agent is set to have a partial one.
+fn describe_partial(node: &Node) -> Option<String> {
+    if !node.wants_partial_replica() {
+        return None;
+    }
+    let Some(parts) = node.loaded_consistent_parts() else {
+        return Some("all, because it is a voter or a voter could not send parts".to_owned());
+    };
+    if parts.is_empty() {
+        return Some("none, because nothing on it uses them".to_owned());
+    }
+    let count = |is_meant: fn(&Part) -> bool, noun| {
+        plural(
+            parts.iter().filter(|part| is_meant(part)).count() as u64,
+            noun,
+        )
+    };
+    let keys = count(|part| matches!(part, Part::Key(_)), "single key");
+    let prefixes = count(|part| matches!(part, Part::Prefix(_)), "tree");
+    let sessions = count(|part| matches!(part, Part::Session(_)), "session");
+    let bytes = node.peek_consistent_keys(|store| store.cached_pairs().bytes());
+    let kibibytes = bytes.unwrap_or(0).div_ceil(1 << 10);
+    Some(format!(
+        "{keys}, {prefixes} and {sessions} ({kibibytes} KiB)"
+    ))
 }
 
 fn with_freshness(freshness: Freshness) -> Replica {

@@ -256,6 +256,12 @@ pub(crate) async fn some_peers(node: &Node, count: usize) -> Vec<String> {
     sample(others, &voters).into_iter().take(count).collect()
 }
 
+/// Like [`some_peers`], but without preferring the voters, for a request that every member sends.
+pub(crate) async fn random_peers(node: &Node, count: usize) -> Vec<String> {
+    let others = live_peers(node).await;
+    sample(others, &[]).into_iter().take(count).collect()
+}
+
 async fn ask_some(node: &Node, request: &[u8], count: usize) -> Vec<Response> {
     let asked = some_peers(node, count).await;
     let bodies = join_all(

@@ -3,51 +3,57 @@
 //! A session outlives the deletion of its lock's key, and the replicated state does not record that
 //! deletion. A client that only renews its session would therefore continue to act as the holder.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use thane::access::Need;
 use thane::consistent::limits::SESSIONS_MAX;
-use thane::consistent::{SessionId, lock_key};
+use thane::consistent::{ConsistentKv, Part, SessionId, Usage, lock_key};
 use thane::sync::lock;
 use thane::{Error, Node};
 
 use super::authorize_renewal;
-use crate::operations::{Agent, Context, Operation, View};
+use crate::operations::{Agent, Backend, Context, Operation, View};
 
 /// Maximum number of locks that are remembered. Any further lock is checked only if a renewal names
 /// it.
 const LOCKS_MAX: usize = 4 * SESSIONS_MAX;
 
 /// The locks that HTTP clients have acquired through this agent, and have not released through it.
+/// Each keeps its session in a partial replica, which therefore shows when the session ends.
 #[derive(Debug, Default)]
-pub(crate) struct AcquiredLocks(Mutex<BTreeSet<(SessionId, String)>>);
+pub(crate) struct AcquiredLocks(Mutex<BTreeMap<(SessionId, String), ConsistentKv>>);
 
-impl AcquiredLocks {
-    pub(crate) fn add(&self, session: SessionId, name: &str) {
-        let mut all = lock(&self.0);
+impl Backend {
+    /// Adds a lock to the [`AcquiredLocks`].
+    pub(crate) fn lock_acquired(&self, session: SessionId, name: &str) {
+        let parts = [Part::Session(session)];
+        let kv = self.agent.node.hold_consistent_parts(&parts, Usage::Client);
+        let mut all = lock(&self.acquired.0);
         if all.len() < LOCKS_MAX {
-            all.insert((session, name.to_owned()));
+            all.insert((session, name.to_owned()), kv);
         }
     }
+}
 
+impl AcquiredLocks {
     /// Returns whether the lock was known.
     pub(crate) fn remove(&self, session: SessionId, name: &str) -> bool {
-        lock(&self.0).remove(&(session, name.to_owned()))
+        lock(&self.0).remove(&(session, name.to_owned())).is_some()
     }
 
     /// Forgets the locks of sessions that have ended.
     pub(crate) fn tidy(&self, node: &Node) {
-        if let Some(kv) = node.consistent_kv_if_there() {
-            kv.read(|store| lock(&self.0).retain(|(session, _)| store.session(*session).is_some()));
-        }
+        node.peek_consistent_keys(|store| {
+            let has_ended = |id| store.covers(&Part::Session(id)) && store.session(id).is_none();
+            lock(&self.0).retain(|(session, _), _| !has_ended(*session));
+        });
     }
 
     fn of(&self, session: SessionId) -> BTreeSet<String> {
         let all = lock(&self.0);
-        let own = all
-            .range((session, String::new())..)
-            .take_while(|(id, _)| *id == session);
+        let following = all.range((session, String::new())..).map(|(key, _)| key);
+        let own = following.take_while(|(id, _)| *id == session);
         own.map(|(_, name)| name.clone()).collect()
     }
 }

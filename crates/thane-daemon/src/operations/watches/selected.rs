@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use futures_util::FutureExt as _;
 use thane::access::{Kind, Need, Principal};
-use thane::consistent::Scope;
+use thane::consistent::{Part, Scope};
 use thane::kv::{Entry, KvEvent, Watch};
 use thane::{CollectExt as _, CommandError, Error};
 use thane_wire::rpc::{KeyUpdate, KeyUpdates, SelectKeys};
@@ -109,13 +109,19 @@ impl Operation for SelectKeys {
             }
         } else {
             cx.principal.require_locks_role()?;
-            let kv = cx.node().consistent_kv().await?;
             let prefixes = self.prefixes.into_iter().map(Scope::Prefix);
-            let scopes = self.keys.into_iter().map(Scope::Key).chain(prefixes);
+            let scopes: Vec<_> = self
+                .keys
+                .into_iter()
+                .map(Scope::Key)
+                .chain(prefixes)
+                .collect();
+            let parts: Vec<_> = scopes.iter().map(Part::from).collect();
+            let kv = cx.read_parts(&parts, Consistency::Local).await?;
             let watch = |scope| {
                 PairWatch::new(kv.clone(), scope, cx.principal.clone()).accepting_stale(true)
             };
-            let mut watches: Vec<_> = scopes.map(watch).collect();
+            let mut watches: Vec<_> = scopes.into_iter().map(watch).collect();
             watches.iter_mut().for_each(PairWatch::skip_pending);
             Selected::Consistent(watches)
         };

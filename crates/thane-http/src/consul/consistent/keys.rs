@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use thane::access::{Kind, Need, Principal};
 use thane::consistent::{
-    ConsistentKv, IdenticalCas, Pair, Pairs, Scope, SessionId, Step, Why, limits,
+    ConsistentKv, IdenticalCas, Pair, Pairs, Part, Scope, SessionId, Step, Usage, Why, limits,
 };
 
 use super::{Payload, keys_of, keys_to_write, read_once, respond, undecided};
@@ -60,24 +60,33 @@ async fn read(asked: ApiRequest) -> Reply {
     let request = &wanted.identify(key, principal);
     if !wanted.is_one_key() {
         let scope = Scope::Prefix(key.clone());
-        return respond(api, params, scope, |kv| Box::pin(list(kv, &asked, request))).await;
+        let part = Part::from(&scope);
+        return respond(api, params, (scope, part), |kv| {
+            Box::pin(list(kv, &asked, request))
+        })
+        .await;
     }
     let scope = &Scope::Key(key.clone());
-    respond(api, params, scope.clone(), |kv| async move {
-        let answer = read_once(&kv, scope, |store| {
-            Ok(find(store.pairs(), principal, key, wanted)?.filtered_by(principal))
-        })?;
-        // A restore changes the revision of every prefix, but can change a single key's contents
-        // without changing its revision.
-        Ok(api.keys().answers.share(request, None, answer))
-    })
+    respond(
+        api,
+        params,
+        (scope.clone(), scope.into()),
+        |kv| async move {
+            let answer = read_once(&kv, scope, |store| {
+                Ok(find_one(store.get(key), wanted)?.filtered_by(principal))
+            })?;
+            // A restore changes the revision of every prefix, but can change a single key's contents
+            // without changing its revision.
+            Ok(api.keys().answers.share(request, None, answer))
+        },
+    )
     .await
 }
 
 /// Lists a prefix without blocking the replica. Reads with the same `request` share one body.
 async fn list(kv: ConsistentKv, asked: &ApiRequest, request: &str) -> Result<Answer, ApiError> {
     let scope = Scope::Prefix(asked.name.clone());
-    let read = || kv.read_scope(&scope, |store| store.pairs().with_prefix(&asked.name));
+    let read = || kv.read_scope(&scope, |store| store.pairs_with(&asked.name));
     let (pairs, wanted) = read();
     let is_large = pairs.bytes() > INLINE_BYTES_MAX;
     drop(pairs);
@@ -118,7 +127,15 @@ async fn list(kv: ConsistentKv, asked: &ApiRequest, request: &str) -> Result<Ans
     }
 }
 
-/// For a list, `store` must have only the pairs with the prefix.
+fn find_one(pair: Option<&Pair>, wanted: Wanted<'_>) -> Result<Payload, ApiError> {
+    match (pair, wanted) {
+        (None, _) => Ok(Payload::nothing()),
+        (Some(pair), Wanted::Raw) => Ok(Payload::new(StatusCode::OK, TEXT, pair.value.clone())),
+        (Some(pair), _) => Payload::json(&[PairDocument::of(pair)]),
+    }
+}
+
+/// `store` must have only the pairs with the prefix.
 fn find(
     store: &Pairs,
     principal: &Principal,
@@ -126,13 +143,7 @@ fn find(
     wanted: Wanted<'_>,
 ) -> Result<Payload, ApiError> {
     match wanted {
-        Wanted::Pair => match store.get(key) {
-            Some(pair) => Payload::json(&[PairDocument::of(pair)]),
-            None => Ok(Payload::nothing()),
-        },
-        Wanted::Raw => Ok(store.get(key).map_or_else(Payload::nothing, |pair| {
-            Payload::new(StatusCode::OK, TEXT, pair.value.clone())
-        })),
+        Wanted::Pair | Wanted::Raw => find_one(store.get(key), wanted),
         Wanted::Tree => tree(store, principal),
         Wanted::Names { separator } => {
             let keys = store.iter().map(|pair| &*pair.key);
@@ -233,7 +244,7 @@ async fn write(
     }
     let flags = kv::flags_of(&params)?;
     if let Condition::Acquire(session) = condition {
-        let kv = keys_of(&api).await?;
+        let kv = keys_of(&api, &[], Usage::Write).await?;
         principal
             .require_session(&kv, session, api.node().name())
             .await

@@ -9,11 +9,11 @@ use axum::routing::{get, put};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use thane::access::{Kind, Need, Principal};
-use thane::consistent::{OnEnd, Scope, Session, SessionId, Why};
+use thane::consistent::{ConsistentStore, OnEnd, Part, Scope, Session, SessionId, Why};
 use thane_config::duration;
 
-use self::checks::failed_check;
 pub(in crate::consul) use self::checks::watch_checks;
+use self::checks::{failed_check, tell_member};
 use super::{Payload, keys_to_write, respond, undecided};
 use crate::consul::blocking::{self, parse_duration};
 use crate::error::Reply;
@@ -190,6 +190,7 @@ async fn create(
         _ = kv.end_session(id).await;
         return Err(error);
     }
+    tell_member(api.node(), &session);
     blocking::json(&json!({ "ID": id.to_string() }))
 }
 
@@ -278,7 +279,7 @@ async fn renew(
 ) -> Reply {
     let not_found = || ApiError::not_found(format!("Session id '{name}' not found"));
     let id: SessionId = name.parse().map_err(|_malformed| not_found())?;
-    let kv = api.node().consistent_kv_for_renewals().await;
+    let kv = api.node().consistent_kv_for_renewal(id).await;
     let kv = kv.map_err(undecided)?;
     if principal.is_checked() {
         principal.require(
@@ -295,16 +296,26 @@ async fn renew(
 }
 
 async fn info(request: ApiRequest) -> Reply {
-    let id = request.name.parse().ok();
-    sessions(&request, |it, _| Some(it) == id).await
+    // An ID that is not valid matches no session.
+    let part = request.name.parse().map_or(Part::Summary, Part::Session);
+    sessions(&request, part).await
 }
 
 async fn list(request: ApiRequest) -> Reply {
-    sessions(&request, |_, _| true).await
+    sessions(&request, Part::Sessions).await
 }
 
 async fn of_node(request: ApiRequest) -> Reply {
-    sessions(&request, |_, session| session.member == request.name).await
+    sessions(&request, Part::SessionsOf(request.name.as_str().into())).await
+}
+
+fn sessions_in<'a>(store: &'a ConsistentStore, part: &'a Part) -> Vec<(SessionId, &'a Session)> {
+    match part {
+        Part::Session(id) => Vec::from_iter(store.session(*id).map(|session| (*id, session))),
+        Part::SessionsOf(member) => store.sessions_of(member).collect(),
+        Part::Sessions => store.sessions().collect(),
+        Part::Summary | Part::Key(_) | Part::Prefix(_) => Vec::new(),
+    }
 }
 
 async fn sessions(
@@ -314,15 +325,14 @@ async fn sessions(
         params,
         ..
     }: &ApiRequest,
-    is_meant: impl Fn(SessionId, &Session) -> bool + Send + Sync,
+    part: Part,
 ) -> Reply {
-    let list = |store: &thane::consistent::ConsistentStore| {
-        let found = store.sessions().filter(|(id, session)| {
-            is_meant(*id, session) && principal.sees(Kind::Session, &session.member)
-        });
+    let list = |store: &ConsistentStore| {
+        let all = sessions_in(store, &part).into_iter();
+        let found = all.filter(|(_, session)| principal.sees(Kind::Session, &session.member));
         Payload::json(&found.map(SessionDocument::of).collect::<Vec<_>>())
     };
-    respond(api, params, Scope::Sessions, |kv| {
+    respond(api, params, (Scope::Sessions, part.clone()), |kv| {
         std::future::ready(super::read_once(&kv, &Scope::Sessions, list))
     })
     .await

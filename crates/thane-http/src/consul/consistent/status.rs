@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use thane::Node;
+use thane::consistent::Usage;
 
 use crate::ApiError;
 use crate::consul::blocking;
@@ -16,7 +17,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// quorum.
 pub(in crate::consul) async fn leader(node: &Node) -> Reply {
     let find = async {
-        let kv = node.consistent_kv().await.ok()?;
+        let kv = node.consistent_parts(&[], Usage::Internal).await.ok()?;
         kv.catch_up().await.ok()?;
         address(node, &kv.leader()?).await
     };

@@ -14,12 +14,13 @@ use axum::routing::put;
 use serde::{Serialize, Serializer};
 use thane::access::{Kind, Principal};
 use thane::consistent::{
-    ConsistentError, ConsistentKv, ConsistentStore, IdenticalCas, Pair, Refusal, Step, Why, limits,
+    ConsistentError, ConsistentKv, ConsistentStore, IdenticalCas, Pair, Refusal, Step, Usage, Why,
+    limits,
 };
 
 use self::operation::{Failure, KeyRequest, Operation, empty_pair, without_value};
 use self::plan::Plan;
-use super::{Mode, add_freshness, keys_to_write, undecided};
+use super::{Mode, add_freshness, keys_of, undecided};
 use crate::bulk::{INLINE_BYTES_MAX, Worker};
 use crate::consul::blocking;
 use crate::consul::kv::{ANSWER_BYTES_MAX, PairDocument};
@@ -72,7 +73,14 @@ async fn transact(
     if !failures.is_empty() {
         return respond(&Err(failures), is_read.then(ReadMeta::default));
     }
-    let kv = keys_to_write(&api, Place(ticket)).await?;
+    let usage = if is_read {
+        Mode::read(&params)?.usage()
+    } else {
+        Usage::Write
+    };
+    let parts = operations.iter().filter_map(|it| it.part_read(is_read));
+    let kv = keys_of(&api, &parts.collect::<Vec<_>>(), usage).await?;
+    let kv = kv.with_ticket(ticket);
     for (op_index, operation) in operations.iter().enumerate() {
         if let Operation::Step(Step::Acquire { session, .. }) = operation
             && let Err(error) = principal

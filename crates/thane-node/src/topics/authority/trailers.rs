@@ -9,6 +9,7 @@ use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form as _, Last, Most, Reader, Wire, Writer, wire};
 
 use super::{Answer, Question, SessionReport};
+use crate::consistent::Wanted;
 
 /// The tag of a question that a voter relays to the leader. The member's question follows
 /// unchanged.
@@ -38,6 +39,11 @@ pub struct Hints {
     /// The sessions on which the member wants a [`SessionReport`]: those that the question renews, or
     /// any with [`Question::Ends`].
     pub sessions: Vec<SessionId>,
+    /// Whether a voter without a quorum may respond to this poll, because no other voter has one
+    /// and a stale read is waiting.
+    pub accepts_stale: bool,
+    /// The parts that the member wants instead of commands, if its replica is partial.
+    pub wanted: Option<Wanted>,
 }
 
 /// A voter's evidence that its replica is current.
@@ -58,7 +64,7 @@ wire! {
 }
 
 /// The encoding of [`Hints::sessions`].
-type Sessions = Last<Most<{ SessionReport::SESSIONS_MAX }>>;
+type Sessions = Most<{ SessionReport::SESSIONS_MAX }>;
 
 /// Later releases have appended fields, and each is omitted if neither it nor a later one is set.
 impl Wire for Hints {
@@ -68,15 +74,16 @@ impl Wire for Hints {
         self.unreachable.write(w);
 
         let flags = [self.applies_large, self.applies_capacity, self.can_share];
-        let count = if self.sessions.is_empty() {
-            flags.iter().rposition(|flag| *flag).map_or(0, |at| at + 1)
-        } else {
-            flags.len()
-        };
-        for flag in &flags[..count] {
-            flag.write(w);
+        if self.sessions.is_empty() && !self.accepts_stale && self.wanted.is_none() {
+            let count = flags.iter().rposition(|flag| *flag).map_or(0, |at| at + 1);
+            return flags[..count].iter().for_each(|flag| flag.write(w));
         }
+        flags.iter().for_each(|flag| flag.write(w));
         Sessions::write(&self.sessions, w);
+        if self.accepts_stale || self.wanted.is_some() {
+            self.accepts_stale.write(w);
+            self.wanted.write(w);
+        }
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
@@ -87,7 +94,9 @@ impl Wire for Hints {
             applies_large: <Last>::read(r, "applies_large")?,
             applies_capacity: <Last>::read(r, "applies_capacity")?,
             can_share: <Last>::read(r, "can_share")?,
-            sessions: Sessions::read(r, "sessions")?,
+            sessions: <Last<Sessions>>::read(r, "sessions")?,
+            accepts_stale: <Last>::read(r, "accepts_stale")?,
+            wanted: <Last>::read(r, "wanted")?,
         })
     }
 }

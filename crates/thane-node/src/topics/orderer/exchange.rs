@@ -4,7 +4,7 @@ use bytes::Bytes;
 use thane_core::CommandError;
 use tokio::time::Instant;
 
-use super::proposer::{Action, CALL_TIMEOUT, Proposal, Proposer, RETRY_DELAY};
+use super::proposer::{Action, CALL_TIMEOUT, Proposal, Proposer};
 use crate::calls::CallError;
 use crate::node::Node;
 use crate::topics::Sender;
@@ -51,7 +51,7 @@ impl Node {
                 }
                 Some(Action::Reconnect(voters)) => self.reconnect(voters).await,
                 Some(Action::Pause) => {
-                    self.pause(RETRY_DELAY).await;
+                    self.pause(proposer.retry_delay()).await;
                     if let Ok(Some(card)) = self.authority().await {
                         proposer.set_voters(card.voters);
                     }

@@ -67,6 +67,13 @@ impl LeaderRoute {
         self.marks = marks;
     }
 
+    /// Tries this voter next, unless a better guess at the leader is known.
+    pub(super) fn suggest(&mut self, leader: String, now: Instant) {
+        if self.leader.is_none() && !self.avoids(&leader, now) {
+            self.leader = Some(leader);
+        }
+    }
+
     /// Makes the next requests ask for a report on these sessions.
     pub(super) fn ask_about(&mut self, sessions: Vec<SessionId>) {
         self.sessions = sessions;

@@ -35,6 +35,9 @@ pub(super) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3);
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a retry.
 pub const RETRY_DELAY: Duration = Duration::from_millis(25);
+/// The delay before a renewal's retry doubles up to this, because thousands of members retry during
+/// an election, on the thread that the voters need for it.
+const RENEWAL_RETRY_DELAY_MAX: Duration = Duration::from_millis(200);
 /// Maximum number of consecutive redirects to a different leader.
 const REDIRECTS_MAX: u32 = 3;
 
@@ -82,7 +85,7 @@ pub enum Action<T> {
     ReplaceSender(Sender),
     /// Rejoin these voters. After a restart they may not know this member.
     Reconnect(Vec<String>),
-    /// Wait for [`RETRY_DELAY`], and then pass the current voters to [`Proposer::set_voters`].
+    /// Wait for the [delay](Proposer::retry_delay), and then pass the current voters to [`Proposer::set_voters`].
     Pause,
     /// These proposals of this publisher were committed, each starting at this sequence number.
     Commit(Sender, Vec<(Proposal<T>, u64)>),
@@ -146,6 +149,7 @@ struct Attempts {
     /// The number of calls without a response.
     failures: usize,
     redirects: u32,
+    pauses: u32,
 }
 
 impl<T> Proposer<T> {
@@ -207,6 +211,23 @@ impl<T> Proposer<T> {
     /// available.
     pub fn set_marks(&mut self, marks: Marks) {
         self.route.set_marks(marks);
+    }
+
+    /// Tells the proposer about a leader that this member's replica knows. That saves a connection to
+    /// a voter that would only redirect.
+    pub fn suggest_leader(&mut self, leader: Option<String>, now: Instant) {
+        if let Some(leader) = leader {
+            self.route.suggest(leader, now);
+        }
+    }
+
+    /// The length of an [`Action::Pause`].
+    pub fn retry_delay(&self) -> Duration {
+        if self.purpose != Purpose::Renewals {
+            return RETRY_DELAY;
+        }
+        let factor = 2_u32.saturating_pow(self.attempts.pauses.saturating_sub(1));
+        RENEWAL_RETRY_DELAY_MAX.min(RETRY_DELAY.saturating_mul(factor))
     }
 
     /// Ends a batch of renewals if this response says what has become of their sessions. Call it
@@ -437,6 +458,7 @@ impl<T> Proposer<T> {
                 .push_back(Action::Reconnect(self.voters.clone()));
         }
         self.attempts.redirects = 0;
+        self.attempts.pauses += 1;
         self.actions.push_back(Action::Pause);
     }
 

@@ -71,7 +71,7 @@ async fn a_member_renews_a_session_while_its_replica_is_loading() {
     })
     .await;
 
-    let kv = member.consistent_kv_for_renewals().await.unwrap();
+    let kv = member.consistent_kv_for_renewal(session).await.unwrap();
     let state = kv.renew_holder(session).await.unwrap();
     assert_eq!(state.holdings.locks, []);
     assert!(!kv.freshness().is_loaded());

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::state::{Cursor, PEERS};
 use super::{Roster, hour};
-use crate::operations::doctor::some_peers;
+use crate::operations::doctor::{random_peers, some_peers};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -28,8 +28,17 @@ impl Roster {
 
     pub(super) async fn copy_regularly(&self, node: &Node) -> ! {
         loop {
-            let has_peers = self.copy_from_some(node, PEERS).await.is_some();
-            let interval = lock(&self.0).end_round(has_peers);
+            let peers = random_peers(node, PEERS).await;
+            let mut has_copied = false;
+            // One at a time, because the first copy usually leaves nothing for the others.
+            for peer in &peers {
+                let was_settled = lock(&self.0).is_settled();
+                has_copied |= self.copy_from(node, peer).await.is_ok();
+                if !was_settled && lock(&self.0).is_settled() {
+                    break;
+                }
+            }
+            let interval = lock(&self.0).end_round(has_copied);
             sleep(interval).await;
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use thane::access::Record;
 use thane::identity::{Admitted, Bans, Grant, PublicKey};
 use thane::{CollectExt, Status};
-use thane_wire::wire::{Most, wire};
+use thane_wire::wire::{Last, Most, wire};
 
 /// Maximum number of members. Copies from other agents fill only half of that, so they cannot
 /// displace a listed member.
@@ -15,11 +15,14 @@ const MEMBERS_MAX: usize = 1 << 19;
 /// which it was last seen.
 pub(super) const HOURS_MAX: u64 = 24;
 pub(super) const PAGE_MAX: usize = 1024;
-/// The time between two copies doubles from the first value to the second, because the first peers
-/// may be as new as this agent.
+/// The time between two copies. It doubles from the first value while the peers are as new as this
+/// agent, and is the second once a settled roster has been copied.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// The number of members that a routine copy asks.
+/// A roster counts as settled when the time between its copies has grown to this. In a new cluster,
+/// none would be otherwise.
+const INTERVAL_SETTLED: Duration = Duration::from_secs(64);
+/// Maximum number of members that a routine copy asks.
 pub(super) const PEERS: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,11 +40,13 @@ pub(super) struct Request {
 
 pub(super) struct Page {
     members: Vec<Admitted>,
+    /// Whether the sender has finished its own first copy. Earlier releases do not say.
+    is_settled: bool,
 }
 
 wire! {
     struct Request { digest, after }
-    struct Page { members: Most<PAGE_MAX> }
+    struct Page { members: Most<PAGE_MAX>, is_settled: Last }
 }
 
 /// How far the copy of a peer's roster has come.
@@ -59,6 +64,7 @@ pub(super) struct State {
     short_lived_tokens: BTreeSet<PublicKey>,
     is_unsaved: bool,
     interval: Duration,
+    is_settled: bool,
 }
 
 impl State {
@@ -178,7 +184,12 @@ impl State {
         let following = self.lasting(after..).filter(|it| it.key != after);
         Page {
             members: following.take(count).cloned().collect(),
+            is_settled: self.is_settled,
         }
+    }
+
+    pub(super) const fn is_settled(&self) -> bool {
+        self.is_settled
     }
 
     /// Imports the page at `cursor`. Returns the next cursor, unless the copy is complete.
@@ -189,6 +200,7 @@ impl State {
         records: &[Record],
         hour: u64,
     ) -> Option<Cursor> {
+        self.is_settled |= page.is_settled && page.members.is_empty();
         let after = page.members.last()?.key;
         self.import(page.members, records, hour);
         let pages = cursor.pages + 1;
@@ -196,12 +208,13 @@ impl State {
     }
 
     /// Ends a routine copy, and returns the time until the next one.
-    pub(super) fn end_round(&mut self, has_peers: bool) -> Duration {
-        self.interval = if has_peers {
-            (self.interval * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
-        } else {
-            INTERVAL_MIN
+    pub(super) fn end_round(&mut self, has_copied: bool) -> Duration {
+        self.interval = match (self.is_settled, has_copied) {
+            (true, _) => INTERVAL_MAX,
+            (false, true) => (self.interval * 2).max(INTERVAL_MIN),
+            (false, false) => self.interval.max(INTERVAL_MIN),
         };
+        self.is_settled |= self.interval >= INTERVAL_SETTLED;
         self.interval
     }
 }

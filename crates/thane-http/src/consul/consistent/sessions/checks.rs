@@ -1,21 +1,31 @@
 //! Invalidates this agent's sessions when their health checks fail. The Raft leader watches the
 //! health of the member itself.
+//!
+//! Any agent can bind a session to these checks, and a session outlives a restart. An agent without
+//! a full replica therefore asks the voters for its sessions whenever one of them may be invalid.
 
-use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::time::Duration;
 
-use thane::consistent::{ConsistentKv, Session, SessionId};
+use bytes::Bytes;
+use thane::Node;
+use thane::calls::BOUND_SESSION_SERVICE;
+use thane::consistent::{ConsistentError, ConsistentKv, Part, Session, SessionId, Usage, Why};
 use thane_services::FailureMark;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep};
 
 use super::MEMBER_CHECK;
 use crate::{Api, Parts};
 
-/// Maximum time between two scans. A scan also finds sessions that another agent created for a
-/// check that was already critical.
-const SCAN: Duration = Duration::from_millis(500);
+/// The time between two scans of a full replica, and before a failed scan is repeated.
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
+/// Minimum time between two scans that ask the voters, so that a burst of failures shares one.
+const LOOKUP_GAP: Duration = Duration::from_millis(100);
+/// Maximum time between two such scans. It only matters if a session's creator has not
+/// [reported](tell_member) it, and each costs an idle agent two handshakes.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(600);
+const TELL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns a check of the session that has been critical or missing since `mark`. Only the
 /// session's own member has this information.
@@ -35,71 +45,115 @@ pub(super) fn failed_check<'a>(
     checks.find(|check| api.registry().has_failed_since(check, mark))
 }
 
+/// Tells a new session's member to scan, because one of the session's checks may already be critical.
+pub(super) fn tell_member(node: &Node, session: &Session) {
+    if session.member == node.name() || session.checks.iter().all(|check| check == MEMBER_CHECK) {
+        return;
+    }
+    let node = node.clone();
+    let member = session.member.clone();
+    tokio::spawn(Box::pin(async move {
+        // An earlier release has a full replica, and any other scans again later.
+        _ = node
+            .call(&member, BOUND_SESSION_SERVICE, Bytes::new(), TELL_TIMEOUT)
+            .await;
+    }));
+}
+
 /// Runs until the API is dropped.
 pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
-    let Some(mut failures) = api.upgrade().map(|api| Api(api).registry().failures()) else {
+    let Some(first) = api.upgrade().map(Api) else {
         return;
     };
-    let Some(kv) = replica(&api).await else {
-        return;
-    };
+    let mut failures = first.registry().failures();
+    let mut reports = first.node().answer_calls(BOUND_SESSION_SERVICE);
     // Dropping this stops the task.
     let mut upkeep = JoinSet::new();
-    if let Some(api) = api.upgrade() {
-        upkeep.spawn(
-            api.node
-                .services()
-                .prepared_queries()
-                .run_upkeep(kv.clone()),
-        );
-    }
+    let queries = first.node().services().prepared_queries();
+    upkeep.spawn(queries.run_upkeep_with_full_replica());
+    drop(first);
+
     let mut scanned = FailureMark::default();
-    // Keep each session in this set until it is gone, because its check may recover while the
-    // voters are unavailable.
-    let mut invalid = BTreeSet::new();
-    let mut requests = JoinSet::new();
-    while let Some(api) = api.upgrade().map(Api) {
-        let mark = std::mem::replace(&mut scanned, *failures.borrow_and_update());
-        let bound: Vec<(SessionId, Session)> = kv.read(|store| {
-            invalid.retain(|id| store.session(*id).is_some());
-            let own = store
-                .sessions()
-                .filter(|(_, session)| session.member == api.node().name());
-            let bound =
-                own.filter(|(_, session)| session.checks.iter().any(|check| check != MEMBER_CHECK));
-            bound.map(|(id, session)| (id, session.clone())).collect()
-        });
-        while requests.try_join_next().is_some() {}
-        let mut due = if requests.is_empty() {
-            invalid.clone()
-        } else {
-            BTreeSet::new()
-        };
-        for (id, session) in bound {
-            if let Some(check) = failed_check(&api, &session, mark)
-                && invalid.insert(id)
-            {
-                tracing::info!(target: "thane::http", kind = "session_ended", "Invalidating session {id}: its check {check} turned critical or was removed");
-                due.insert(id);
+    let mut lookup_due = Instant::now();
+    while let Some(node) = api.upgrade().map(|api| api.node.clone()) {
+        let mark = *failures.borrow_and_update();
+        let replica = node.consistent_kv_if_there();
+        let asks_voters = replica.is_none() && Instant::now() >= lookup_due;
+        if replica.is_some() || asks_voters {
+            // After an error, the next scan covers these failures too. A check may recover while the
+            // voters are unavailable.
+            if Box::pin(scan(&api, &node, replica, scanned)).await.is_ok() {
+                scanned = mark;
+                lookup_due = Instant::now() + LOOKUP_INTERVAL;
+            } else {
+                sleep(SCAN_INTERVAL).await;
             }
         }
-        for id in due {
-            let kv = kv.clone();
-            requests.spawn(async move { kv.end_session(id).await });
+        drop(node);
+        if asks_voters {
+            sleep(LOOKUP_GAP).await;
         }
-        drop(api);
-        _ = timeout(SCAN, failures.changed()).await;
+        tokio::select! {
+            biased;
+            Ok(()) = failures.changed() => lookup_due = Instant::now(),
+            Some(report) = reports.next() => {
+                report.answer(Bytes::new());
+                lookup_due = Instant::now();
+            }
+            () = sleep(SCAN_INTERVAL) => {}
+        }
     }
 }
 
-/// Loads the consistent keys without waiting for a client to use them: sessions from before a
-/// restart depend on this agent's checks too.
-async fn replica(api: &Weak<Parts>) -> Option<ConsistentKv> {
-    loop {
-        let node = api.upgrade()?.node.clone();
-        if let Ok(kv) = node.consistent_kv().await {
-            return Some(kv);
+/// Ends the sessions that have a check that has failed since `mark`.
+async fn scan(
+    api: &Weak<Parts>,
+    node: &Node,
+    replica: Option<ConsistentKv>,
+    mark: FailureMark,
+) -> Result<(), ConsistentError> {
+    let kv = match replica {
+        Some(kv) => kv,
+        None => look_up(node).await?,
+    };
+    let invalid = api
+        .upgrade()
+        .map(|api| invalid_sessions(&Api(api), &kv, mark));
+    let mut requests = JoinSet::new();
+    for (id, check) in invalid.unwrap_or_default() {
+        let kv = kv.clone();
+        requests.spawn(async move { end(&kv, id, &check).await });
+    }
+    requests.join_all().await.into_iter().collect()
+}
+
+async fn look_up(node: &Node) -> Result<ConsistentKv, ConsistentError> {
+    let parts = [Part::SessionsOf(node.name().into())];
+    let kv = node.consistent_parts(&parts, Usage::Internal).await?;
+    kv.catch_up().await?;
+    Ok(kv)
+}
+
+/// Returns this member's sessions that must end, each with the check that has failed.
+fn invalid_sessions(api: &Api, kv: &ConsistentKv, mark: FailureMark) -> Vec<(SessionId, String)> {
+    let bound: Vec<_> = kv.read(|store| {
+        let own = store.sessions_of(api.node().name());
+        let bound = own.filter(|(_, it)| it.checks.iter().any(|check| check != MEMBER_CHECK));
+        bound.map(|(id, session)| (id, session.clone())).collect()
+    });
+    let with_check = |(id, session): &(SessionId, Session)| {
+        Some((*id, failed_check(api, session, mark)?.to_owned()))
+    };
+    bound.iter().filter_map(with_check).collect()
+}
+
+async fn end(kv: &ConsistentKv, id: SessionId, check: &str) -> Result<(), ConsistentError> {
+    match kv.end_session(id).await {
+        Ok(()) => {
+            tracing::info!(target: "thane::http", kind = "session_ended", "Invalidating session {id}: its check {check} turned critical or was removed");
+            Ok(())
         }
-        tokio::time::sleep(SCAN).await;
+        Err(error) if matches!(error.refusal(), Some(Why::NoSession(_))) => Ok(()),
+        Err(error) => Err(error),
     }
 }

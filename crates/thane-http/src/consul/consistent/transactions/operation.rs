@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use thane::Error;
 use thane::access::{Kind, Level, Need};
-use thane::consistent::{Check, ConsistentStore, Pair, SessionId, Step, Why, limits};
+use thane::consistent::{Check, ConsistentStore, Pair, Part, SessionId, Step, Why, limits};
 
 use crate::ApiError;
 use crate::params::parse_like_go;
@@ -195,6 +195,17 @@ impl Operation {
             | Step::Check { key, .. },
         )) = self;
         key
+    }
+
+    /// The part of the replica that this operation reads. The voters evaluate the checks of a
+    /// transaction that writes.
+    pub(super) fn part_read(&self, is_in_read: bool) -> Option<Part> {
+        match self {
+            Self::GetOrEmpty(key) | Self::Step(Step::Get(key)) => Some(Part::Key(Arc::clone(key))),
+            Self::Step(Step::Check { key, .. }) if is_in_read => Some(Part::Key(Arc::clone(key))),
+            Self::Step(Step::GetTree(prefix)) => Some(Part::Prefix(Arc::clone(prefix))),
+            Self::Step(_) => None,
+        }
     }
 
     /// The pairs of a store that this operation reads.

@@ -1,0 +1,192 @@
+//! The request of a partial replica, and a voter's response.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use thane_core::consistent::limits::{DELAYS_MAX, SESSIONS_MAX};
+use thane_core::consistent::{LockDelay, Outcome, Pair, Part, Session, SessionId, Summary};
+use thane_wire::wire::{self, Most, Unbounded, Wire as _, Writer, wire};
+
+use super::sessions::GROUPS;
+use crate::topics::authority::Assurance;
+
+/// Maximum number of parts in a request. A voter looks at each of them for every poll.
+pub(super) const PARTS_MAX: usize = 4096;
+/// Maximum number of outcomes in a request, which is as many writes as a client may pipeline.
+pub(super) const OUTCOMES_MAX: usize = 1024;
+/// Maximum number of segments of one prefix. A load has two, and each burst of writes adds one.
+pub(super) const SEGMENTS_MAX: usize = 8;
+/// The first byte of a response with an excerpt. Answers and the replies of a restore have lower ones.
+const EXCERPT: u8 = 30;
+
+/// What a partial replica asks of a voter. It travels as a hint on a poll, so a voter of an earlier
+/// release responds as to a full replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Wanted {
+    /// Tells apart the replicas of one member. A poll ends the wait of the same replica's last poll.
+    pub reader: u64,
+    /// The voter waits until it has this revision, which is known to be committed.
+    pub revision: u64,
+    /// The approximate maximum size of the response.
+    pub(super) bytes_max: u64,
+    /// The [digest](super::cut::digest_of_delays) of the lock delays that the replica has.
+    pub(super) delays: u64,
+    /// The voter serves these in order, until the response is full.
+    pub(super) asks: Vec<Ask>,
+    /// The revisions whose outcomes writers are waiting for, each with the number of its pairs that
+    /// have arrived.
+    pub(super) outcomes: Vec<(u64, u64)>,
+}
+
+/// One part, and what the replica has of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Ask {
+    pub(super) part: Part,
+    /// For keys. Empty if they are all at the position of the poll.
+    pub(super) segments: Vec<Segment>,
+    /// For sessions: the digest of each group.
+    pub(super) digests: Vec<u64>,
+}
+
+/// Consecutive keys that a replica has at one revision. They start after the previous segment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Segment {
+    /// The last key, or `None` in the last segment.
+    pub(super) until: Option<Arc<str>>,
+    /// The revision, or `None` if the replica does not have the keys.
+    pub(super) since: Option<u64>,
+}
+
+impl Segment {
+    /// The only segment of a part.
+    pub(super) fn whole(since: Option<u64>) -> Vec<Self> {
+        vec![Self { until: None, since }]
+    }
+}
+
+/// The changes to the wanted parts, up to the revision of its summary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Excerpt {
+    pub(super) summary: Summary,
+    /// The voter's estimate of the timestamp that a command would get now.
+    pub(super) time: u64,
+    /// The revision at which any session was last opened or ended.
+    pub(super) sessions_changed: u64,
+    /// Whether the replica has commands that the voters no longer have. The excerpt then assumes
+    /// that it has no keys.
+    pub(super) is_reset: bool,
+    pub(super) outcomes: Vec<OutcomePage>,
+    /// All lock delays in the wanted parts, if they differ from the replica's.
+    pub(super) delays: Option<Delays>,
+    pub(super) groups: Vec<Group>,
+    pub(super) ranges: Vec<Range>,
+    /// Where the response became full, if it did.
+    pub(super) cut: Option<Cut>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Delays {
+    pub(super) all: Vec<(Arc<str>, LockDelay)>,
+}
+
+/// An outcome, or some of its pairs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct OutcomePage {
+    pub(super) revision: u64,
+    /// `None` if the voter no longer has it.
+    pub(super) outcome: Option<Outcome>,
+    pub(super) is_last: bool,
+}
+
+/// All sessions in a group whose digest differs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Group {
+    /// The index of the [`Ask`].
+    pub(super) ask: u32,
+    pub(super) number: u32,
+    pub(super) sessions: Vec<HeldSession>,
+    /// For a single session that has ended: whether its lease has run out.
+    pub(super) has_expired: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct HeldSession {
+    pub(super) id: SessionId,
+    pub(super) session: Session,
+    /// Without their values.
+    pub(super) locks: Vec<Pair>,
+}
+
+/// The changes to consecutive keys of one part.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Range {
+    /// The index of the [`Ask`].
+    pub(super) ask: u32,
+    /// The key before the first, unless the range starts with the part.
+    pub(super) after: Option<Arc<str>>,
+    /// The last key, unless the range ends with the part.
+    pub(super) until: Option<Arc<str>>,
+    /// Whether `pairs` has all keys of the range, instead of those that have changed.
+    pub(super) is_whole: bool,
+    pub(super) pairs: Vec<Pair>,
+    pub(super) deleted: Vec<Arc<str>>,
+    /// A revision at or after the last deletion in the part.
+    pub(super) deleted_until: u64,
+}
+
+/// The end of a full response. It has all changes before this point, and none after it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Cut {
+    /// The index of the first [`Ask`] that is incomplete.
+    pub(super) ask: u32,
+    /// Its last key that is up to date, if any is.
+    pub(super) reached: Option<Arc<str>>,
+}
+
+wire! {
+    struct Wanted[6..] { reader, revision, bytes_max, delays, asks: Most<{ 2 * PARTS_MAX }>, outcomes: Most<OUTCOMES_MAX> }
+    struct Ask { part, segments: Most<SEGMENTS_MAX>, digests: Most<GROUPS> }
+    struct Segment { until, since }
+    struct Excerpt { summary, time, sessions_changed, is_reset, outcomes: Most<OUTCOMES_MAX>, delays, groups: Unbounded, ranges: Unbounded, cut }
+    struct Delays { all: Most<DELAYS_MAX> }
+    struct OutcomePage { revision, outcome, is_last }
+    struct Group { ask, number, sessions: Most<SESSIONS_MAX>, has_expired }
+    struct HeldSession { id, session, locks: Unbounded }
+    struct Range { ask, after, until, is_whole, pairs: Unbounded, deleted: Unbounded, deleted_until }
+    struct Cut[2] { ask, reached }
+}
+
+impl Wanted {
+    /// The parts.
+    pub fn parts(&self) -> impl Iterator<Item = &Part> {
+        self.asks.iter().map(|ask| &ask.part)
+    }
+}
+
+impl Excerpt {
+    /// Whether the replica would change in more than its revision.
+    pub const fn has_changes(&self) -> bool {
+        self.is_reset
+            || self.delays.is_some()
+            || self.cut.is_some()
+            || !self.outcomes.is_empty()
+            || !self.groups.is_empty()
+            || !self.ranges.is_empty()
+    }
+
+    /// Encodes a response.
+    pub fn encode(&self, assurance: &Assurance) -> Bytes {
+        let mut bytes = vec![EXCERPT];
+        let w = &mut Writer::rpc(&mut bytes);
+        assurance.write(w);
+        self.write(w);
+        bytes.into()
+    }
+
+    /// Decodes a response. Returns `None` if it is of another kind.
+    pub(in crate::consistent) fn in_response(
+        response: &Bytes,
+    ) -> Option<Result<(Assurance, Self), thane_wire::DecodeError>> {
+        (response.first() == Some(&EXCERPT)).then(|| wire::decode(&response.slice(1..)))
+    }
+}

@@ -1,0 +1,221 @@
+//! Members that hold only the keys that they use, and what members cost each other.
+
+use thane::Freshness;
+use thane::consistent::{ConsistentKv, ConsistentStore, Part, Scope, Session, Usage};
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn member(net: &Network, name: &str) -> Node {
+    let builder = Node::builder().name(name).test_network(net);
+    let node = builder.seeds(VOTERS).locks(true).start().await.unwrap();
+    node.keep_consistent_prefixes(&[]);
+    node
+}
+
+async fn open(node: &Node, key: &str, usage: Usage) -> Result<ConsistentKv, Error> {
+    let parts = [Part::Key(key.into())];
+    Ok(node.consistent_parts(&parts, usage).await?)
+}
+
+/// Starts the voters, and writes `key`.
+async fn start_with_key(net: &Network) -> ([Voter; 3], ConsistentKv) {
+    let voters = start_all(net).await;
+    lead(&voters[0].node).await.release().await.unwrap();
+    let keys = voters[0].node.consistent_kv().await.unwrap();
+    keys.put("key", "first").await.unwrap();
+    (voters, keys)
+}
+
+async fn bytes_during(net: &Network, name: &str, work: impl Future<Output = ()>) -> u64 {
+    let before = net.usage(name);
+    work.await;
+    (net.usage(name) - before).bytes()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_pays_nothing_for_the_keys_and_sessions_of_others() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    let watcher = member(&net, "watcher").await;
+    let watched = open(&watcher, "key", Usage::Client).await.unwrap();
+    sleep(60 * SECOND).await;
+    let idle = bytes_during(&net, "watcher", sleep(30 * SECOND)).await;
+
+    let work = async {
+        for number in 0..100 {
+            keys.put(&format!("bulk/{number}"), vec![1; 20_000])
+                .await
+                .unwrap();
+            let session = keys.open_session(Session::default()).await.unwrap();
+            keys.renew_session(session).await.unwrap();
+        }
+    };
+    let busy = bytes_during(&net, "watcher", async {
+        tokio::join!(work, sleep(30 * SECOND));
+    });
+    let busy = busy.await;
+    assert!(busy < idle * 3 / 2, "{busy} bytes, and {idle} when idle");
+
+    let mut changes = watched.changes(Scope::Key("key".to_owned()));
+    keys.put("key", "second").await.unwrap();
+    timeout(SECOND / 10, changes.next()).await.unwrap();
+    assert_eq!(watched.get("key").unwrap().value, "second");
+    assert_eq!(watched.read(|store| store.cached_pairs().len()), 1);
+    assert_eq!(
+        watched.read(ConsistentStore::len),
+        101,
+        "the totals are the cluster's"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unused_replica_stops_following_and_later_reads_are_current() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    let node = member(&net, "member").await;
+    drop(open(&node, "key", Usage::Client).await.unwrap());
+    assert_eq!(node.consistent_freshness(), Some(Freshness::Current));
+    sleep(130 * SECOND).await;
+    assert_eq!(node.consistent_freshness(), None);
+
+    keys.put("key", "second").await.unwrap();
+    let reopened = open(&node, "key", Usage::StaleRead).await.unwrap();
+    assert_eq!(reopened.get("key").unwrap().value, "second");
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_need_no_log_entry_and_survive_a_new_leader() {
+    let net = Network::new(7);
+    let (_voters, _) = start_with_key(&net).await;
+    let holder = member(&net, "holder").await;
+    let options = LockOptions::default().lease(30 * SECOND);
+    let lock = Lock::acquire_with(&holder, "job", options).await.unwrap();
+    let keys = open(&holder, "key", Usage::Client).await.unwrap();
+    sleep(60 * SECOND).await;
+
+    let revision = keys.read(ConsistentStore::revision);
+    let commits = net.usage("a").commits;
+    sleep(120 * SECOND).await;
+    keys.catch_up().await.unwrap();
+    assert_eq!(keys.read(ConsistentStore::revision), revision);
+    assert_eq!(net.usage("a").commits, commits);
+
+    net.crash(&keys.leader().unwrap()).await;
+    sleep(120 * SECOND).await;
+    assert!(!lock.is_lost());
+    lock.release().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_stale_read_needs_a_voter_that_was_confirmed_since_the_member_started() {
+    let net = Network::new(7);
+    let (_voters, _) = start_with_key(&net).await;
+    let partial = member(&net, "partial").await;
+    let builder = Node::builder().name("full").test_network(&net);
+    let full = builder.seeds(VOTERS).locks(true).start().await.unwrap();
+    sleep(10 * SECOND).await;
+    net.crash("b").await;
+    net.crash("c").await;
+    sleep(10 * SECOND).await;
+
+    for node in [&partial, &full] {
+        assert!(open(node, "key", Usage::Client).await.is_err());
+        let stale = open(node, "key", Usage::StaleRead).await.unwrap();
+        assert_eq!(stale.get("key").unwrap().value, "first");
+        assert!(matches!(stale.freshness(), Freshness::Stale { .. }));
+        assert!(stale.catch_up().await.is_err());
+    }
+    let other = open(&partial, "other", Usage::StaleRead).await.unwrap();
+    assert_eq!(other.get("other"), None);
+
+    // It might have served newer data before it restarted.
+    let late = member(&net, "late").await;
+    assert!(open(&late, "key", Usage::StaleRead).await.is_err());
+
+    net.crash("a").await;
+    let error = open(&partial, "third", Usage::StaleRead).await.unwrap_err();
+    assert!(error.message().contains("keep_prefixes"), "{error}");
+    let held = open(&partial, "key", Usage::StaleRead).await.unwrap();
+    assert_eq!(held.get("key").unwrap().value, "first");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_becomes_full_keeps_its_watchers_and_never_goes_back() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    let node = member(&net, "member").await;
+    let watched = open(&node, "key", Usage::Client).await.unwrap();
+    for number in 0..50 {
+        keys.put(&format!("bulk/{number}"), vec![1; 400_000])
+            .await
+            .unwrap();
+    }
+    watched.catch_up().await.unwrap();
+    let mut revision = watched.read(ConsistentStore::revision);
+    let mut changes = watched.changes(Scope::Key("key".to_owned()));
+
+    node.load_consistent_keys();
+    keys.put("key", "second").await.unwrap();
+    while watched.get("key").unwrap().value != "second" {
+        timeout(10 * SECOND, changes.next()).await.unwrap();
+        let before = std::mem::replace(&mut revision, watched.read(ConsistentStore::revision));
+        assert!(revision >= before);
+    }
+    let all = node.consistent_kv_if_there().unwrap();
+    assert_eq!(all.list("bulk/").len(), 50);
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_keys_load_for_one_handle_and_are_freed_afterward() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    for number in 0..20 {
+        keys.put(&format!("bulk/{number}"), vec![1; 400_000])
+            .await
+            .unwrap();
+    }
+    let node = member(&net, "member").await;
+    let lock = Lock::acquire(&node, "job").await.unwrap();
+    let all = node.consistent_kv().await.unwrap();
+    all.catch_up().await.unwrap();
+    assert_eq!(all.backup().pairs, keys.backup().pairs);
+
+    drop(all);
+    sleep(30 * SECOND).await;
+    let held = node.peek_consistent_keys(|store| store.cached_pairs().len());
+    assert_eq!(held, Some(1), "only the lock remains");
+    assert!(!lock.is_lost());
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_spread_over_the_voters_again_after_restarts() {
+    const MEMBERS: usize = 24;
+
+    let net = Network::new(7);
+    let (voters, _) = start_with_key(&net).await;
+    let mut watchers = Vec::new();
+    for number in 0..MEMBERS {
+        let node = member(&net, &format!("member-{number}")).await;
+        watchers.push(open(&node, "key", Usage::Client).await.unwrap());
+    }
+    let mut restarted = Vec::new();
+    for name in VOTERS {
+        restarted.push(net.restart(name, async || start(&net, name).await).await);
+        sleep(6 * SECOND).await;
+    }
+    drop(voters);
+    sleep(60 * SECOND).await;
+
+    let before = VOTERS.map(|name| net.usage(name));
+    let value: Vec<_> = (0..20_000_u64)
+        .flat_map(|n| (n * n * 2_654_435_761).to_le_bytes())
+        .collect();
+    watchers[0].put("key", value.clone()).await.unwrap();
+    sleep(SECOND).await;
+    let sent = |at: usize| (net.usage(VOTERS[at]) - before[at]).bytes_sent;
+    let shares = [0, 1, 2].map(sent);
+    let total: u64 = shares.iter().sum();
+    assert!(shares.iter().all(|share| *share > total / 8), "{shares:?}");
+}
