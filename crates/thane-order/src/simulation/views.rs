@@ -191,7 +191,12 @@ fn differs(partial: &View, full: &View) -> bool {
 /// view.
 async fn watch(world: Arc<World>, name: String, view: View) {
     let mut changes = view.replica().changes(Scope::Key(REGISTER.to_owned()));
-    world.views.state().watched.insert(name.clone(), None);
+    if name == PARTIAL {
+        // Its clients read a key only once it has loaded.
+        view.covered(&[Part::Key(REGISTER.into())]).await;
+    }
+    let first = register(&view);
+    world.views.state().watched.insert(name.clone(), first);
     loop {
         if tokio::time::timeout(SAMPLE_INTERVAL, changes.next())
             .await

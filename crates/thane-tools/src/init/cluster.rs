@@ -30,6 +30,10 @@ dns_addr = "127.0.0.1:8600"
 identity = "required"
 acl = true"#;
 
+const KEEP_PREFIXES: &str = r#"# This agent holds only the consistent keys that it uses, and those with these prefixes. [""] holds all.
+keep_prefixes = []
+"#;
+
 pub(super) struct Cluster {
     pub(super) key: OperatorKey,
     /// The hosts whose files are in the directory.
@@ -39,6 +43,9 @@ pub(super) struct Cluster {
     pub(super) voters: Vec<String>,
     pub(super) seeds: Vec<String>,
     pub(super) kv: String,
+    /// Whether the non-voters have partial replicas. An older cluster may have agents that would
+    /// reject the setting.
+    has_partial_members: bool,
     public_keys: Vec<String>,
     /// The operator records that every agent starts with, in base64.
     records: Vec<String>,
@@ -66,6 +73,7 @@ impl Cluster {
                 voters,
                 seeds,
                 kv: "store".to_owned(),
+                has_partial_members: true,
                 public_keys,
                 records,
             },
@@ -121,6 +129,7 @@ impl Cluster {
             voters: first("voters"),
             seeds: first("retry_join"),
             kv: first("kv").concat(),
+            has_partial_members: files.iter().any(|file| file.has("keep_prefixes")),
             public_keys: first("operator_public_keys"),
             records: first("operator_records"),
         }))
@@ -150,12 +159,10 @@ impl Cluster {
             ),
             Kind::Group => ("any machine that is not a voter".to_owned(), String::new()),
         };
-        let keep_prefixes = match host.kind {
-            Kind::Voter => "",
-            Kind::Group => {
-                "# This agent holds only the consistent keys that it uses, and those with these \
-                 prefixes. [\"\"] holds all.\nkeep_prefixes = []\n"
-            }
+        let keep_prefixes = if host.kind == Kind::Group && self.has_partial_members {
+            KEEP_PREFIXES
+        } else {
+            ""
         };
         format!(
             "# Written by 'thane init' for {subject}. Copy it to /etc/thane.d, and keep it \
@@ -241,6 +248,10 @@ impl HostFile {
             host: Host { name, kind },
             entries,
         }))
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.entries.iter().any(|entry| entry.name == name)
     }
 
     /// Returns the strings of a setting that is a string or a list.

@@ -359,9 +359,18 @@ fn another_run_only_adds_files() {
             .collect::<Vec<_>>()
     };
     assert!(
-        shared("d.toml") == shared("a.toml") && shared("web.toml") == shared("a.toml"),
+        shared("d.toml") == shared("a.toml") && shared("web.toml") == shared("member.toml"),
         "{files:#?}"
     );
+    assert!(files["web.toml"].contains("\nkeep_prefixes = []\n"));
+    assert!(!files["d.toml"].contains("keep_prefixes"));
+
+    for name in ["member.toml", "web.toml"] {
+        let older = files[name].replace("keep_prefixes = []", "");
+        fs::write(directory.file(name), older).unwrap();
+    }
+    directory.init(&["-group=db"]);
+    assert!(!directory.files()["db.toml"].contains("keep_prefixes"));
 
     let other = Directory::new("other");
     other.init(&[]);

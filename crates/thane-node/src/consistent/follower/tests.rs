@@ -82,8 +82,10 @@ impl Script {
             match self.follower.next(self.now) {
                 Action::Call { lane, voter, .. } => calls.push(format!("{lane:?} {voter}")),
                 Action::FetchVoters => {
-                    self.follower
-                        .set_voters(["a", "b", "c"].map(str::to_owned).into(), self.now);
+                    let voters = Vec::from(["a", "b", "c"].map(str::to_owned));
+                    self.follower.set_voters(voters.clone(), self.now);
+                    // The transcripts are easier to read in this order than in the member's own.
+                    self.follower.voters = voters;
                 }
                 Action::Reconnect(_) => calls.push("Reconnect".to_owned()),
                 Action::Wait(until) => {
