@@ -47,6 +47,7 @@ pub(crate) struct ConsistentUsage {
     /// Locks whose lock delay has not expired.
     pub(crate) delays: usize,
     /// Whether the replica is partial. It then knows nothing about the last three numbers.
+    #[serde(skip)]
     pub(crate) is_partial: bool,
 }
 
