@@ -267,13 +267,13 @@ impl Contents {
     fn changed(&self, scope: &Scope) -> u64 {
         let coverage = self.store.coverage();
         match scope {
-            Scope::Key(key) => match self.store.get(key) {
-                Some(pair) => pair.modified,
-                None => {
-                    let before_loading = coverage.and_then(|it| it.of_key(key));
-                    self.deleted.of_key(key).max(before_loading.unwrap_or(0))
+            Scope::Key(key) => {
+                if let Some(pair) = self.store.get(key) {
+                    return pair.modified;
                 }
-            },
+                let before_loading = coverage.and_then(|it| it.of_key(key));
+                self.deleted.of_key(key).max(before_loading.unwrap_or(0))
+            }
             Scope::Prefix(prefix) => {
                 let before_loading = coverage.and_then(|it| it.of_prefix(prefix));
                 let deleted = self.deleted.of_prefix(prefix);

@@ -47,7 +47,10 @@ impl Drop for HeldPoll<'_> {
     fn drop(&mut self) {
         self.replaced.close();
         let mut waiting = lock(&self.polls.waiting);
-        if waiting.get(&self.reader).is_some_and(|it| it.is_closed()) {
+        if waiting
+            .get(&self.reader)
+            .is_some_and(oneshot::Sender::is_closed)
+        {
             waiting.remove(&self.reader);
         }
     }

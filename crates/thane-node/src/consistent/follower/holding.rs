@@ -6,12 +6,12 @@
 use std::mem;
 use std::time::Duration;
 
-use thane_core::consistent::{ConsistentStore, Outcome, Part};
+use thane_core::consistent::{ConsistentStore, Outcome, Part, Position};
 use thane_core::{Error, Freshness};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Follower, POLL_GAP, REPLICA_TIMEOUT, Replica, STALE_AFTER};
+use super::{Failures, Follower, POLL_GAP, REPLICA_TIMEOUT, Replica, STALE_AFTER};
 use crate::consistent::partial::{Excerpt, Hold, Linger, Subscriptions};
 use crate::topics::authority::Assurance;
 
@@ -212,7 +212,7 @@ impl Follower {
         self.next_voter = 0;
         self.current_as_of = None;
         self.stuck_since = None;
-        self.failures = Default::default();
+        self.failures = Failures::default();
     }
 
     pub(super) fn receive_excerpt(&mut self, excerpt: Excerpt, assurance: Assurance, now: Instant) {
@@ -231,7 +231,7 @@ impl Follower {
         let is_published = subscriptions.receive(excerpt, &self.replica, now);
         let is_urgent = subscriptions.is_urgent();
 
-        let is_new = before == Default::default();
+        let is_new = before == Position::default();
         if is_published && !is_new && !self.replica.read(|store| store.includes(before)) {
             self.start_new_history();
         }

@@ -318,10 +318,14 @@ fn run(events: Vec<Event>) {
             full = pairing.voter.read(Clone::clone);
             if std::mem::take(&mut has_restored) {
                 // Only a restore may lower an index.
-                readers.iter_mut().for_each(|reader| reader.seen = None);
+                for reader in &mut readers {
+                    reader.seen = None;
+                }
             }
         }
-        readers.iter_mut().for_each(|it| it.check(&pairing, &full));
+        for reader in &mut readers {
+            reader.check(&pairing, &full);
+        }
     }
 
     assert!(

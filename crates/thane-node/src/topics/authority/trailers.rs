@@ -17,6 +17,10 @@ const RELAYED: u8 = 10;
 
 /// Information that a member adds to a question.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each flag is a separate field on the wire"
+)]
 pub struct Hints {
     /// The position of the member's replica. With [`Question::Ends`], this asks any voter to
     /// confirm the consistent keys with the leader.
@@ -78,7 +82,9 @@ impl Wire for Hints {
             let count = flags.iter().rposition(|flag| *flag).map_or(0, |at| at + 1);
             return flags[..count].iter().for_each(|flag| flag.write(w));
         }
-        flags.iter().for_each(|flag| flag.write(w));
+        for flag in flags {
+            flag.write(w);
+        }
         Sessions::write(&self.sessions, w);
         if self.accepts_stale || self.wanted.is_some() {
             self.accepts_stale.write(w);
