@@ -138,6 +138,8 @@ pub(crate) struct Context {
     pub(crate) inbound_streams: usize,
     /// See [`ExtendedInput::AllowCallers`](crate::ExtendedInput::AllowCallers).
     pub(crate) extra_callers: usize,
+    /// See [`Node::extra_streams`](crate::Node::extra_streams).
+    pub(crate) extra_streams: usize,
     pub(crate) tunnels: tunnels::Tunnels,
     /// The last address that sent an HTTP request to the gossip port.
     pub(crate) last_http_client: Option<IpAddr>,
@@ -242,6 +244,7 @@ impl Context {
             next_stream: 0,
             inbound_streams: 0,
             extra_callers: 0,
+            extra_streams: 0,
             tunnels: tunnels::Tunnels::default(),
             last_http_client: None,
             identities: None,

@@ -127,6 +127,7 @@ pub async fn serve_any(listeners: Vec<(AnyListener, Option<Tls>)>, site: Site, l
     let mut notices = NoticeLimit::default();
     let mut connections = JoinSet::new();
     loop {
+        site.open_connections.send_replace(connections.len());
         let (accepted, server) = tokio::select! {
             // Finished connections must not count toward the limit.
             biased;

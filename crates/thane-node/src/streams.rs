@@ -40,7 +40,7 @@ const QUEUED_BYTES_MAX: usize = 16 << 20;
 const WRITE_BYTES_MIN: usize = 128;
 const WRITE_BYTES_MAX: usize = QUEUED_BYTES_MAX / 16;
 /// Maximum number of tasks, including those still flushing after the core has closed their stream.
-/// The core's own limit on open streams is lower.
+/// The core's own limit on open streams is lower, and [`Streams::allow_extra`] keeps it so.
 const TASKS_MAX: usize = 1024;
 /// Maximum time that a shutdown waits for queued writes.
 const LAST_WRITES_MAX: Duration = Duration::from_millis(50);
@@ -86,6 +86,7 @@ pub(crate) struct Streams {
     pub(crate) tasks: JoinSet<()>,
     sender: mpsc::Sender<StreamEvent>,
     open: BTreeMap<StreamId, Handle>,
+    tasks_max: usize,
     /// Maximum time without progress while a stream that the core has closed is flushed.
     flush_max: Duration,
     host: Host,
@@ -113,6 +114,7 @@ impl Streams {
             tasks: JoinSet::new(),
             sender,
             open: BTreeMap::new(),
+            tasks_max: TASKS_MAX,
             flush_max,
             host,
         }
@@ -181,9 +183,14 @@ impl Streams {
         })
     }
 
+    /// Makes room for the core's [extra streams](thane_core::Node::extra_streams).
+    pub(crate) const fn allow_extra(&mut self, streams: usize) {
+        self.tasks_max = TASKS_MAX + streams;
+    }
+
     /// Whether another stream can be opened.
     pub(crate) fn has_room(&self) -> bool {
-        self.tasks.len() < TASKS_MAX
+        self.tasks.len() < self.tasks_max
     }
 
     /// Serves a stream that a peer has opened.

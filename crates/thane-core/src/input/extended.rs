@@ -42,7 +42,8 @@ pub enum ExtendedInput {
     /// Changes what the node knows about its [log](crate::cluster_log).
     Log(crate::cluster_log::LogCommand),
     /// Lets other members keep this many connections open for their calls, in addition to the 256
-    /// that every node allows. A voter needs up to two for each member.
+    /// that every node allows. A voter needs up to two for each member. If the number is lowered,
+    /// the excess connections are closed after their next response.
     AllowCallers {
         /// The number of additional connections.
         connections: u32,

@@ -313,6 +313,9 @@ impl Calls {
         if is_proven {
             self.inbound.set_caller(stream, by);
         }
+        // Twice the number in use leaves room for streams that have not made their first call yet.
+        let wanted = (2 * self.inbound.extra()).min(cx.cx.extra_callers);
+        cx.cx.extra_streams = cx.cx.extra_streams.max(wanted);
         is_admitted
     }
 
@@ -412,7 +415,7 @@ impl command::Command for Command {
                 let stream = StreamId(stream);
                 // A caller that has closed the stream retries its request.
                 _ = cx.answer(stream, &wire::encode(&Message::Answer { id, status, body }));
-                if calls.inbound.is_guest(stream) {
+                if calls.inbound.is_over_limit(stream, kept_max(cx)) {
                     calls.close_over_limit(cx, stream);
                 }
             }

@@ -28,8 +28,8 @@ use crate::node::identities::handshake;
 use crate::util::encoded;
 
 /// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a
-/// large cluster that starts all at once sees more than that, and streams are cheap here. The
-/// [additional callers](crate::ExtendedInput::AllowCallers) raise it.
+/// large cluster that starts all at once sees more than that, and streams are cheap here.
+/// [`Node::extra_streams`] raises it.
 pub(crate) const INBOUND_STREAMS_MAX: usize = 512;
 /// Streams beyond that limit that only the voters' addresses may open. Five voters with eight groups
 /// use 64.
@@ -119,9 +119,16 @@ impl Node {
 
     // ---- inbound ----
 
+    /// How many inbound streams this node accepts beyond its usual limit. The number grows as
+    /// members use the [additional connections](crate::ExtendedInput::AllowCallers) for their calls,
+    /// so strangers cannot raise it. It never falls.
+    pub const fn extra_streams(&self) -> usize {
+        self.cx.extra_streams
+    }
+
     /// Maximum number of inbound streams, including the reserve.
     pub(super) const fn inbound_streams_max(&self) -> usize {
-        INBOUND_STREAMS_MAX + self.cx.extra_callers + VOTERS_RESERVE
+        INBOUND_STREAMS_MAX + self.cx.extra_streams + VOTERS_RESERVE
     }
 
     fn has_room_for(&self, from: SocketAddr) -> bool {

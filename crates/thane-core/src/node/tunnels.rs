@@ -42,7 +42,7 @@ impl Node {
             },
         );
         self.cx.tunnels.sender = None;
-        if self.cx.inbound_streams > KEPT_STREAMS_MAX + self.cx.extra_callers {
+        if self.cx.inbound_streams > KEPT_STREAMS_MAX + self.cx.extra_streams {
             self.cx.drop_stream(stream);
         }
     }

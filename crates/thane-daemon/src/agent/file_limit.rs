@@ -11,9 +11,12 @@
 //! | outgoing streams, handlers and storage | the remaining 752 of the [reserve](RESERVE) |
 //! | further members that call this agent, which matters on a voter | 1,024 of the reserve, and up to 15,360 |
 //!
-//! With a lower limit, the last row shrinks first, and then the first.
+//! With a lower limit, the last row shrinks first, and then the first. Members then borrow the
+//! files that HTTP clients are far from needing, and return them as those clients connect.
 
+use thane::Node;
 use thane_http::Limits;
+use tokio::sync::watch;
 use tracing::warn;
 
 /// File descriptors that HTTP clients must leave for gossip streams, checks, DNS, the RPC, handlers
@@ -24,6 +27,11 @@ const MEMBERS_IN_RESERVE: usize = 1024;
 /// Maximum number of further connections for those calls. A member has up to two to each voter, so
 /// this is enough for 8,000 members even when they all use the same one.
 const MEMBERS_MAX: usize = 16_384;
+/// The unused HTTP connections that members cannot borrow. They absorb a burst of clients in the few
+/// seconds that members need to return the rest.
+const HTTP_HEADROOM: usize = 4096;
+/// The loan changes in steps of this size, so that few HTTP connections affect it.
+const LOAN_STEP: usize = 1024;
 
 /// The maximum number of files that this process may open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,12 +49,36 @@ impl FileLimit {
     }
 
     /// The number of connections that other members may keep open for calls, beyond the 256 that
-    /// every node allows.
-    pub(super) fn for_members(self) -> u32 {
-        let reserve = RESERVE.min(self.0 / 2);
-        let in_reserve = reserve.saturating_sub(RESERVE - MEMBERS_IN_RESERVE);
+    /// every node allows, while this many HTTP connections are open.
+    pub(super) fn for_members(self, http_open: usize) -> u32 {
+        let in_reserve = self.reserve().saturating_sub(RESERVE - MEMBERS_IN_RESERVE);
         let spare = self.0.saturating_sub(Self::sufficient());
-        spare.saturating_add(in_reserve).min(MEMBERS_MAX) as u32
+        let kept_for_http = (http_open + 1).next_multiple_of(LOAN_STEP) + HTTP_HEADROOM;
+        let loan = self.for_http().saturating_sub(kept_for_http);
+        spare.saturating_add(in_reserve + loan).min(MEMBERS_MAX) as u32
+    }
+
+    /// Adjusts the members' share as HTTP connections open and close.
+    pub(super) async fn share(self, node: Node, mut http_open: watch::Receiver<usize>) {
+        if self.0 >= Self::wanted() {
+            return;
+        }
+        let mut allowed = self.for_members(0);
+        while http_open.changed().await.is_ok() {
+            let share = self.for_members(*http_open.borrow_and_update());
+            if share != allowed {
+                allowed = share;
+                node.allow_callers(share).await;
+            }
+        }
+    }
+
+    fn reserve(self) -> usize {
+        RESERVE.min(self.0 / 2)
+    }
+
+    fn for_http(self) -> usize {
+        (self.0 - self.reserve()).min(Limits::default().connections)
     }
 
     /// Raises the soft limit as far as the agent needs and the hard limit allows. It never lowers
@@ -87,8 +119,8 @@ impl FileLimit {
     /// Returns the limits of the HTTP server, and logs a warning if they are lower than usual.
     pub(super) fn http_limits(self) -> Limits {
         let usual = Limits::default();
-        let connections = self.0 - RESERVE.min(self.0 / 2);
-        if connections >= usual.connections {
+        let connections = self.for_http();
+        if connections == usual.connections {
             return usual;
         }
         warn!(
@@ -122,7 +154,23 @@ mod tests {
             (32_768, 16_384),
             (usize::MAX, 16_384),
         ] {
-            assert_eq!(FileLimit(files).for_members(), expected, "{files} files");
+            let share = FileLimit(files).for_members(Limits::default().connections);
+            assert_eq!(share, expected, "{files} files");
+        }
+    }
+
+    #[test]
+    fn members_borrow_what_http_clients_are_far_from_needing() {
+        for (files, http_open, expected) in [
+            (1024, 0, 0),
+            (16_384, 0, 8192),
+            (16_384, 1023, 8192),
+            (16_384, 1024, 7168),
+            (16_384, 7168, 1024),
+            (32_768, 0, 16_384),
+        ] {
+            let share = FileLimit(files).for_members(http_open);
+            assert_eq!(share, expected, "{http_open} of {files} files");
         }
     }
 

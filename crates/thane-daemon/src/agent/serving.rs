@@ -436,6 +436,7 @@ impl Serving {
         }
         if let Some(api) = api.filter(|_| !sockets.is_empty()) {
             let site = site(&api, agent, backend, &mut servers);
+            servers.spawn(files.share(agent.node.clone(), site.open_connections()));
             servers.spawn(thane_http::serve_any(sockets, site, files.http_limits()));
         }
         Ok(Self {

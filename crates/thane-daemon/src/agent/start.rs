@@ -106,7 +106,7 @@ pub(super) async fn start(
     info!(target: "agent", "{title} starting");
     let failed = |reason| anyhow!("Failed to start the {title}: {reason}");
     let (node, events) = start_node(settings, place, tags).await.map_err(failed)?;
-    node.allow_callers(files.for_members()).await;
+    node.allow_callers(files.for_members(0)).await;
     if let Some(prefixes) = &settings.keep_prefixes {
         node.keep_consistent_prefixes(prefixes);
     }

@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use thane::access::{Client, Principal};
 use thane::topics::Ticket;
+use tokio::sync::watch;
 use tower_service::Service;
 
 use super::drain::Drain;
@@ -39,6 +40,7 @@ pub struct Site {
     observer: Option<Arc<dyn Observer>>,
     pub(super) drain: Drain,
     admission: Admission,
+    pub(super) open_connections: watch::Sender<usize>,
 }
 
 impl Api {
@@ -52,6 +54,7 @@ impl Api {
             observer: None,
             drain: Drain::default(),
             admission: Admission::new(self.node().clone()),
+            open_connections: watch::Sender::default(),
         }
     }
 }
@@ -79,6 +82,12 @@ impl Site {
     #[must_use]
     pub fn admitted_by(self, admission: Admission) -> Self {
         Self { admission, ..self }
+    }
+
+    /// Follows the number of connections that [`serve`](super::serve) has open for this site.
+    #[doc(hidden)]
+    pub fn open_connections(&self) -> watch::Receiver<usize> {
+        self.open_connections.subscribe()
     }
 
     /// Declares what the application's own routes need if ACLs are enforced. Only the root token

@@ -153,9 +153,12 @@ impl Driver {
         self.accept_pause.clear();
         sockets::keep_alive(&socket, keepalive::ACCEPTOR_IDLE);
         let from = sockets::canonical(from);
+        let extra_streams = self.core.extra_streams();
+        self.streams.allow_extra(extra_streams);
         match self.secure.as_mut() {
             None => self.accept_plain(socket, from),
             Some(secure) => {
+                secure.inbound.allow_extra(extra_streams);
                 if let Some((from, displaced)) = secure.inbound.begin(socket, from) {
                     self.arrived(from, displaced);
                 }

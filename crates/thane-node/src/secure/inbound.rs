@@ -17,6 +17,9 @@ use crate::sockets::{TcpStream, send_promptly};
 /// Maximum number of unfinished handshakes. At this limit the oldest is closed, so that idle
 /// connections cannot keep members out.
 const UNFINISHED_MAX: usize = 64;
+/// A voter allows one more for this many of its extra streams. When it becomes the leader, the
+/// other voters' members connect at once, and would displace each other before any had finished.
+const STREAMS_PER_HANDSHAKE: usize = 4;
 
 /// The outcome for one connection.
 #[derive(Debug)]
@@ -35,6 +38,7 @@ pub(crate) struct Inbound {
     tasks: JoinSet<(SocketAddr, Arrival)>,
     /// Oldest first.
     unfinished: VecDeque<(SocketAddr, AbortHandle)>,
+    unfinished_max: usize,
 }
 
 impl Inbound {
@@ -44,7 +48,13 @@ impl Inbound {
             timeout,
             tasks: JoinSet::new(),
             unfinished: VecDeque::new(),
+            unfinished_max: UNFINISHED_MAX,
         }
+    }
+
+    /// Makes room for the core's [extra streams](thane_core::Node::extra_streams).
+    pub(crate) const fn allow_extra(&mut self, streams: usize) {
+        self.unfinished_max = UNFINISHED_MAX + streams / STREAMS_PER_HANDSHAKE;
     }
 
     /// Takes over a connection. If an older connection had to be closed to make room, returns the
@@ -55,7 +65,8 @@ impl Inbound {
         from: SocketAddr,
     ) -> Option<(SocketAddr, Arrival)> {
         self.unfinished.retain(|(_, task)| !task.is_finished());
-        let displaced = if self.unfinished.len() < UNFINISHED_MAX {
+        let limit = self.unfinished_max;
+        let displaced = if self.unfinished.len() < limit {
             None
         } else {
             self.unfinished.pop_front()
@@ -75,7 +86,7 @@ impl Inbound {
             (
                 from,
                 Arrival::Failed(format!(
-                    "it was the oldest of {UNFINISHED_MAX} unfinished handshakes"
+                    "it was the oldest of {limit} unfinished handshakes"
                 )),
             )
         })

@@ -71,6 +71,40 @@ async fn named_and_numbered_calls_work_with_and_without_topics() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_server_holds_calls_on_as_many_connections_as_it_allows() {
+    const CALLERS: usize = 7;
+    const LINES: u8 = 200;
+
+    let net = Network::new(1);
+    let start = |name: &str| calls(builder(name)).test_network(&net);
+    let server = start("server").start().await.unwrap();
+    server.allow_callers(2000).await;
+    let mut incoming = server.answer_calls(40);
+    let mut held = Vec::new();
+    let mut responses = JoinSet::new();
+    for number in 0..CALLERS {
+        let caller = start(&format!("caller-{number}")).seeds("server");
+        let caller = caller.start().await.unwrap();
+        caller.joined(DEADLINE).await.unwrap();
+        for line in 0..LINES {
+            let caller = caller.clone();
+            responses.spawn(async move {
+                let call = caller.call_on(line, "server", 40, Bytes::new(), DEADLINE);
+                call.await
+            });
+            held.push(in_time("a call arrives", incoming.next()).await.unwrap());
+        }
+    }
+
+    for call in held {
+        call.answer("done");
+    }
+    for response in responses.join_all().await {
+        assert_eq!(response.unwrap(), "done");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn failures_reach_the_caller_with_their_kind() {
     let (caller, server) = pair(calls, calls).await;
     server.serve("greet", greet).await.unwrap();

@@ -74,9 +74,18 @@ impl Inbound {
         true
     }
 
-    pub(super) fn is_guest(&self, stream: StreamId) -> bool {
-        let caller = self.streams.get(&stream);
-        caller.is_some_and(|caller| caller.standing == Standing::Guest)
+    /// The number of streams that stay open beyond [`KEPT_MAX`].
+    pub(super) const fn extra(&self) -> usize {
+        self.kept.saturating_sub(KEPT_MAX)
+    }
+
+    /// Whether a stream must be closed after its response.
+    pub(super) fn is_over_limit(&self, stream: StreamId, kept_max: usize) -> bool {
+        match self.streams.get(&stream).map(|caller| caller.standing) {
+            Some(Standing::Guest) => true,
+            Some(Standing::Kept) => self.kept > kept_max,
+            Some(Standing::Voter) | None => false,
+        }
     }
 
     pub(super) fn remove(&mut self, stream: StreamId) {
@@ -97,14 +106,24 @@ mod tests {
         let mut inbound = Inbound::default();
         let members = (0..1000).filter(|n| inbound.admit(StreamId(*n), 300, || false));
         assert_eq!(members.count(), 300 + GUESTS_MAX);
-        assert!(!inbound.is_guest(StreamId(299)));
-        assert!(inbound.is_guest(StreamId(300)));
+        assert!(!inbound.is_over_limit(StreamId(299), 300));
+        assert!(inbound.is_over_limit(StreamId(300), 300));
 
         assert!(inbound.admit(StreamId(1000), 300, || true));
-        assert!(!inbound.is_guest(StreamId(1000)));
+        assert!(!inbound.is_over_limit(StreamId(1000), 300));
 
         inbound.remove(StreamId(0));
         assert!(inbound.admit(StreamId(1001), 300, || false));
-        assert!(!inbound.is_guest(StreamId(1001)), "it gets the free place");
+        let is_over_limit = inbound.is_over_limit(StreamId(1001), 300);
+        assert!(!is_over_limit, "it gets the free place");
+    }
+
+    #[test]
+    fn a_lower_limit_closes_only_the_excess() {
+        let mut inbound = Inbound::default();
+        assert!((0..300).all(|n| inbound.admit(StreamId(n), 300, || false)));
+        assert!(inbound.is_over_limit(StreamId(0), 299));
+        inbound.remove(StreamId(0));
+        assert!(!inbound.is_over_limit(StreamId(1), 299));
     }
 }
