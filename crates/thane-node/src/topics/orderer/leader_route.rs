@@ -26,6 +26,8 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 pub(super) struct LeaderRoute {
     /// The voter that last handled a request, or that another voter named as the leader.
     leader: Option<String>,
+    /// The last leader that was [suggested](Self::suggest).
+    suggested: Option<String>,
     /// The position of the last voter that was tried without a hint.
     rotation: usize,
     /// The voter that has just named the leader. It can probably relay if the leader does not
@@ -67,11 +69,14 @@ impl LeaderRoute {
         self.marks = marks;
     }
 
-    /// Tries this voter next, unless a better guess at the leader is known.
+    /// Tries this voter next, if no leader is known or the suggestion has changed. After an election,
+    /// thousands of members would otherwise connect to a voter that only redirects them.
     pub(super) fn suggest(&mut self, leader: String, now: Instant) {
-        if self.leader.is_none() && !self.avoids(&leader, now) {
-            self.leader = Some(leader);
+        let has_changed = self.suggested.as_ref() != Some(&leader);
+        if (has_changed || self.leader.is_none()) && !self.avoids(&leader, now) {
+            self.leader = Some(leader.clone());
         }
+        self.suggested = Some(leader);
     }
 
     /// Makes the next requests ask for a report on these sessions.
@@ -269,6 +274,21 @@ mod tests {
             "a",
             "a single voter has no substitute"
         );
+    }
+
+    #[test]
+    fn a_new_suggestion_replaces_the_known_leader_and_a_repeated_one_does_not() {
+        let voters = ["a", "b", "c"].map(str::to_owned);
+        let now = Instant::now();
+        let mut route = LeaderRoute::default();
+        route.suggest("a".into(), now);
+        route.responded(now, "b".into(), Some(&Answer::Done));
+        route.suggest("a".into(), now);
+        assert_eq!(route.choose(&voters, now), "b");
+
+        route.responded(now, "b".into(), Some(&Answer::Done));
+        route.suggest("c".into(), now);
+        assert_eq!(route.choose(&voters, now), "c");
     }
 
     #[test]
