@@ -144,6 +144,7 @@ Usage: cargo xtask TASK [OPTIONS]
            Measures total order, locks and consistent keys with three voters. Runs all parts unless some are named:
              rate                messages, puts and locks per second under 15 loads, compared with etcd
              reads               default reads per second at a non-voter, compared with Consul
+             partial             reads and puts per second at a partial non-voter, compared with a full one and Consul
              locks               how soon a waiter gets a lock whose holder has died
              queue               log entries while 100 waiters pass one lock along, compared with etcd
              delete              CPU time to delete a tree of keys, at three sizes, compared with Consul
@@ -237,6 +238,7 @@ Usage: cargo xtask TASK [OPTIONS]
            they are not met, or if the Python or Go client cannot run.
              --short             ten faults instead of 47, as in `test --all`
              --identity          run the agents with -identity=required
+             --full              give every agent a full replica, as releases up to 0.1.3 need
              --faults LIST       only these: kill, restart, pause, suspend, isolate, cut-outbound, cut-inbound,
                                  cut-from-voters, fill-disk, hang-disk, revert-disk, wipe, replace-voter, kill-all,
                                  delete-locks, slow-line, overload, recover, mistaken-recovery

@@ -93,6 +93,14 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
         .build()?)
 }
 
+/// Adds a flag that makes the agents from `first` on partial.
+fn partial_from(first: usize, flags: Extra) -> Extra {
+    Arc::new(move |agent| {
+        let partial = (agent >= first).then(|| "-keep-prefix=unused/".to_owned());
+        flags(agent).into_iter().chain(partial).collect()
+    })
+}
+
 /// Returns the binary to run: the release build, unless a different binary was given.
 pub(crate) fn program(given: &str) -> Result<PathBuf> {
     if given.is_empty() {

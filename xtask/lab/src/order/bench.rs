@@ -6,6 +6,7 @@ mod cluster;
 pub(crate) mod crowd;
 mod delete;
 mod large;
+mod partial;
 mod queue;
 mod reads;
 mod replicas;
@@ -37,9 +38,9 @@ const BACKLOG: u64 = 1_000_000;
 /// Maximum time for a herd to form a cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-const PARTS: [&str; 10] = [
-    "rate", "reads", "locks", "queue", "delete", "large", "replicas", "failover", "spread",
-    "backlog",
+const PARTS: [&str; 11] = [
+    "rate", "reads", "partial", "locks", "queue", "delete", "large", "replicas", "failover",
+    "spread", "backlog",
 ];
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
@@ -71,6 +72,9 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     }
     if wants("reads") {
         runtime.block_on(reads::run(&program, clients, time))?;
+    }
+    if wants("partial") {
+        runtime.block_on(partial::run(&program, clients, time))?;
     }
     if wants("locks") {
         runtime.block_on(expiry(&program))?;

@@ -59,6 +59,8 @@ struct Options {
     /// The directory with the Python and Go clients.
     clients: PathBuf,
     has_identities: bool,
+    /// Whether no agent is partial, which older releases require.
+    are_all_full: bool,
 }
 
 impl Options {
@@ -100,6 +102,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         lease: Duration::from_secs(if is_short { 9 } else { 15 }),
         clients: arguments.value("--clients", PathBuf::from("clients"))?,
         has_identities: arguments.flag("--identity"),
+        are_all_full: arguments.flag("--full"),
         logs: arguments.value("--logs", target_folder().join("chaos-order"))?,
     };
     let program = arguments.value("--program", String::new())?;
@@ -140,7 +143,7 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
         AGENTS - VOTERS,
         logs.display()
     );
-    let mut cluster = Cluster::start(program, logs, options.has_identities).await?;
+    let mut cluster = Cluster::start(program, options).await?;
     let setup = Setup {
         processes: Some(Processes {
             programs: Programs::find(program, &options.clients, logs),

@@ -5,7 +5,7 @@ use super::PATIENCE;
 use crate::{
     clients,
     herd::{Herd, Place, name},
-    order::{Folders, VOTERS, http::Http, retry},
+    order::{Folders, VOTERS, http::Http, partial_from, retry},
     process::{Killed, find, tied_to_us},
 };
 use anyhow::{Context as _, Result};
@@ -20,6 +20,8 @@ const CONSUL_SETTINGS: &str = "limits { http_max_conns_per_client = 100000 } per
 pub(super) enum System<'a> {
     /// Thane, with the path of its binary.
     Thane(&'a Path),
+    /// The same, with partial non-voters.
+    PartialThane(&'a Path),
     Consul,
 }
 
@@ -27,6 +29,7 @@ impl System<'_> {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Thane(_) => "Thane",
+            Self::PartialThane(_) => "Thane (partial)",
             Self::Consul => "Consul",
         }
     }
@@ -51,8 +54,11 @@ impl Cluster {
         let place = Place::loopback(7);
         let folders = Folders::make("keys")?;
         let agents = match system {
-            System::Thane(program) => {
-                let flags = folders.flags_with_http(place, VOTERS);
+            System::Thane(program) | System::PartialThane(program) => {
+                let mut flags = folders.flags_with_http(place, VOTERS);
+                if matches!(system, System::PartialThane(_)) {
+                    flags = partial_from(VOTERS, flags);
+                }
                 let mut herd = Herd::start_with(&vec![program; count], place, None, Some(flags))?;
                 herd.wait_for_all(PATIENCE)?;
                 Agents::Thane(herd)

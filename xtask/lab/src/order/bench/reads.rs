@@ -7,7 +7,7 @@ use super::{
 use crate::order::{
     TOKEN, VOTERS,
     http::{self, Http},
-    load::{Client, load},
+    load::{Client, Rate, load},
 };
 use anyhow::{Context as _, Result, ensure};
 use std::{net::Ipv4Addr, path::Path, time::Duration};
@@ -17,7 +17,7 @@ use tokio::{
 };
 
 const KEY: &str = "config";
-const VALUE_BYTES: usize = 256;
+pub(super) const VALUE_BYTES: usize = 256;
 
 pub(super) async fn run(program: &Path, clients: usize, time: Duration) -> Result<()> {
     println!(
@@ -27,16 +27,7 @@ pub(super) async fn run(program: &Path, clients: usize, time: Duration) -> Resul
     let mut rates = Vec::new();
     for system in [System::Thane(program), System::Consul] {
         let cluster = Cluster::start(system, VOTERS + 1).await?;
-        let non_voter = cluster.ip(VOTERS);
-        Http::to(non_voter)
-            .await?
-            .put_all([(KEY.to_owned(), &[b'v'; VALUE_BYTES][..])])
-            .await?;
-        let mut readers = Vec::new();
-        for _ in 0..clients {
-            readers.push(Reader::connect(non_voter).await?);
-        }
-        let rate = load(readers, time).await?;
+        let rate = measure(cluster.ip(VOTERS), clients, time).await?;
         print_rate(&format!("{}, {clients} clients", system.name()), rate);
         rates.push(rate.each_second);
     }
@@ -45,6 +36,19 @@ pub(super) async fn run(program: &Path, clients: usize, time: Duration) -> Resul
         rates[0] / rates[1]
     );
     Ok(())
+}
+
+/// Writes a key, and has this many clients read it.
+pub(super) async fn measure(agent: Ipv4Addr, clients: usize, time: Duration) -> Result<Rate> {
+    Http::to(agent)
+        .await?
+        .put_all([(KEY.to_owned(), &[b'v'; VALUE_BYTES][..])])
+        .await?;
+    let mut readers = Vec::new();
+    for _ in 0..clients {
+        readers.push(Reader::connect(agent).await?);
+    }
+    load(readers, time).await
 }
 
 /// Repeats one request on a persistent connection. A general HTTP client would use about as much

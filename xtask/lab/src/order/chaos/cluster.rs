@@ -1,12 +1,15 @@
 //! The agents under test, each with its own network namespace and a small disk, and the current set
 //! of voters.
 
-use super::preload::{self, Control};
+use super::{
+    Options,
+    preload::{self, Control},
+};
 use crate::{
     chaos::network::{self, PLACE},
     herd::{Extra, Herd, name},
     identities::Operator,
-    order::{Folders, TOKEN, VOTERS, retry},
+    order::{Folders, TOKEN, VOTERS, partial_from, retry},
     process::succeeds_quietly,
 };
 use anyhow::{Context as _, Result, ensure};
@@ -31,6 +34,9 @@ pub(super) const AGENTS: usize = VOTERS + 3;
 /// The number of agents that have a data directory, and can therefore become voters. The last agent
 /// has none.
 pub(super) const DISKS: usize = AGENTS - 1;
+/// The first agent that holds only the keys that its clients use. That leaves one full non-voter,
+/// and one partial agent that can become a voter.
+const FIRST_PARTIAL: usize = VOTERS + 1;
 /// The file, next to the agents' logs, with the messages of `thane lock` and the other holders.
 pub(super) const JOBS_LOG: &str = "jobs";
 
@@ -93,7 +99,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) async fn start(program: &Path, logs: &Path, has_identities: bool) -> Result<Self> {
+    pub(super) async fn start(program: &Path, options: &Options) -> Result<Self> {
+        let (logs, has_identities) = (options.logs.as_path(), options.has_identities);
         network::build(AGENTS)?;
         network::come_in()?;
         network::bypass_lines(AGENTS)?;
@@ -115,6 +122,11 @@ impl Cluster {
             Self::flags_with_identities(program, &folders)?
         } else {
             folders.flags_with_http(PLACE, DISKS)
+        };
+        let flags = if options.are_all_full {
+            flags
+        } else {
+            partial_from(FIRST_PARTIAL, flags)
         };
         let program = preload::wrap(program, &folders.0)?;
         let mut herd =

@@ -27,8 +27,12 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// A node may open 256 connections for calls, and a stand-in has up to two to each voter.
-const STAND_INS_PER_NODE: usize = 40;
+/// A node may open 256 connections for calls, and a stand-in uses up to four while it changes
+/// voters. More nodes would saturate the one thread that they share, because each joining node
+/// connects to all others.
+const STAND_INS_PER_NODE: usize = 60;
+/// The pause after a node has joined, in which it makes those connections.
+const JOIN_PAUSE: Duration = Duration::from_millis(300);
 /// The first line that a node does not use for its own calls.
 const FIRST_LINE: u8 = 32;
 /// The view enforces its own timeouts.
@@ -48,6 +52,7 @@ pub(super) async fn measure(program: &Path, load: Load) -> Result<u64> {
     let mut nodes = Vec::new();
     for number in 0..load.members.div_ceil(STAND_INS_PER_NODE) {
         nodes.push(start_node(&voters, number).await?);
+        sleep(JOIN_PAUSE).await;
     }
     let tally = Arc::<Tally>::default();
     let mut members = JoinSet::new();
@@ -148,7 +153,7 @@ impl StandIn {
         let renewals = async {
             let renew = async || self.renew(&mut proposer, &view, member, session).await;
             tally.hold_session(renew).await;
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             () = view.clone().run(self.clone()) => {}
