@@ -24,7 +24,7 @@ pub(crate) fn init(folder: &Folder, voters: &[&str], seeds: &[String]) -> String
     token.unwrap().to_owned()
 }
 
-/// A voter with ACLs and an audit log.
+/// An agent with ACLs and an audit log.
 pub(crate) struct Enforcing<'a> {
     pub(crate) agent: Agent,
     folder: &'a Folder,
@@ -56,11 +56,11 @@ impl<'a> Enforcing<'a> {
     /// Starts the only voter of a cluster from `thane init`.
     pub(crate) fn from_init(last: u8, folder: &'a Folder) -> Self {
         let token = init(folder, &["a"], &[own_host(last)]);
-        Self::voter("a", last, folder, &token).when_ready()
+        Self::with_file("a", last, folder, &token).when_ready()
     }
 
-    /// Starts a voter with its file from [`init`].
-    pub(crate) fn voter(name: &str, last: u8, folder: &'a Folder, token: &str) -> Self {
+    /// Starts an agent with its file from [`init`]. The name `member` starts a partial non-voter.
+    pub(crate) fn with_file(name: &str, last: u8, folder: &'a Folder, token: &str) -> Self {
         let directory = folder.path().display();
         let flags = [
             format!("-config-file={directory}/{name}.toml"),

@@ -318,26 +318,55 @@ fn watches(consul: &Consul, folder: &Folder) {
     );
 }
 
-/// Starts an agent whose keys are replicated by its own voter, so that clients can lock them.
-pub(crate) fn agent_with_locks(last: u8, folder: &Folder) -> Agent {
+/// Starts a voter and a partial agent, on two consecutive addresses.
+fn voter_and_partial_agent(last: u8, folder: &Folder) -> [Agent; 2] {
+    let start = |last, flags: &[&str]| {
+        let common = ["-order-voters=a", "-http-kv=order"];
+        Agent::start(last, &[flags, &common].concat())
+    };
     let data = format!("-data-dir={}", folder.path().join("data").display());
-    let agent = Agent::start(
-        last,
-        &["-node=a", "-order-voters=a", &data, "-http-kv=order"],
-    );
+    let voter = start(last, &["-node=a", &data]);
+    let join = format!("-join={}", voter.host);
+    let partial = start(last + 1, &["-node=b", &join, "-keep-prefix=unused/"]);
     wait_for("a Raft leader", || {
-        match get(&agent.http(), "", "/v1/kv/none?consistent") {
+        match get(&partial.http(), "", "/v1/kv/none?consistent") {
             Some((404, _)) => Ok(()),
             answer => Err(format!("{answer:?}")),
         }
     });
-    agent
+    [voter, partial]
+}
+
+#[test]
+fn consul_reads_watches_and_saves_keys_at_a_partial_agent() {
+    let folder = Folder::new("consul-partial");
+    let [voter, partial] = voter_and_partial_agent(65, &folder);
+    let Some(at_voter) = Consul::installed(&voter) else {
+        return;
+    };
+    let consul = Consul::installed(&partial).unwrap();
+    at_voter.run(&["kv", "put", "a/b", "1"]);
+    at_voter.run(&["kv", "put", "c/d", "2"]);
+    consul.says("kv get a/b", "1");
+    consul.says("kv get -keys", "a/ c/");
+    let export = ["kv", "export"];
+    assert_eq!(consul.run(&export), at_voter.run(&export));
+
+    let key = Watch::start(&consul, &folder, "-type=key -key=e/f");
+    let prefix = Watch::start(&consul, &folder, "-type=keyprefix -prefix=c/");
+    prefix.gives(r#""Key":"c/d""#);
+    at_voter.run(&["kv", "put", "e/f", "1"]);
+    at_voter.run(&["kv", "put", "c/g", "3"]);
+    key.gives(r#""Value":"MQ==""#);
+    prefix.gives(r#""Key":"c/g""#);
+
+    snapshots(&consul, &folder);
 }
 
 #[test]
 fn consul_lock_never_runs_more_holders_than_it_may() {
     let folder = Folder::new("consul-lock");
-    let agent = agent_with_locks(63, &folder);
+    let [_voter, agent] = voter_and_partial_agent(63, &folder);
     let Some(consul) = Consul::installed(&agent) else {
         return;
     };

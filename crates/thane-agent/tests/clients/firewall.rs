@@ -51,6 +51,8 @@ impl Network {
                 "-profile=lan",
                 "-order-voters=a,b,c",
                 "-http-kv=order",
+                // The non-voters are partial, as in a cluster from `thane init`.
+                "-keep-prefix=unused/",
             ];
             let mut command = program();
             command.gid(FIRST_GROUP + agent as u32);

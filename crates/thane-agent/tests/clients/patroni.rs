@@ -530,7 +530,7 @@ fn the_setup_of_the_manual_elects_a_primary_that_dns_finds() {
         // No agent accepts the token until it has met another member.
         let files = &files;
         let administrator = &administrator;
-        move || Enforcing::voter(name, last, files, administrator).when_ready()
+        move || Enforcing::with_file(name, last, files, administrator).when_ready()
     };
     let voters = std::thread::scope(|scope| {
         [("pg1", 161), ("pg2", 162), ("pg3", 163)]

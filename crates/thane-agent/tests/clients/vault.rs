@@ -1,5 +1,5 @@
 //! Two Vault servers keep their secrets and their leader lock in a cluster from `thane init`,
-//! configured as `docs/how-to/vault.md` describes.
+//! configured as `docs/how-to/vault.md` describes. Their agent is a partial non-voter.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -93,7 +93,8 @@ fn check_takeover(last: u8, signal: &str) {
     };
     let program = programs.join("bin/vault");
     let folder = Folder::new(&format!("vault-{last}"));
-    let acl = Enforcing::from_init(last, &folder);
+    let voter = Enforcing::from_init(last, &folder);
+    let acl = Enforcing::with_file("member", last + 20, &folder, &voter.agent.token).when_ready();
     // 10 s is the shortest TTL that a session can have.
     let settings = block(PAGE, "hcl", "storage ")
         .replace("127.0.0.1", &acl.agent.host)
