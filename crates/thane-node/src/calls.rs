@@ -357,6 +357,11 @@ fn addressee(service: u8, body: &[u8]) -> u8 {
     }
 }
 
+/// The connection that [`Node::call_out_of_band`] uses for a service.
+pub(crate) const fn out_of_band_line(service: u8) -> u8 {
+    !service
+}
+
 fn is_voter_service(service: u8) -> bool {
     [AUTHORITY_SERVICE, RAFT_SERVICE]
         .iter()
@@ -394,7 +399,8 @@ impl Node {
         request: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_on(!service, member, service, request.into(), timeout)
+        let line = out_of_band_line(service);
+        self.call_on(line, member, service, request.into(), timeout)
             .await
     }
 

@@ -70,7 +70,7 @@ pub use self::lock::{Lock, LockOptions, lock_key};
 #[doc(hidden)]
 pub use self::open::Usage;
 #[doc(hidden)]
-pub use self::partial::{Excerpt, Hold, Linger, Wanted};
+pub use self::partial::{Excerpt, Hold, Linger};
 pub use self::queue::{
     LockStatus, Waiter, has_waiters, is_queue_entry, lock_parts, locks, parts_of_locks, waiters,
 };

@@ -200,6 +200,11 @@ impl Node {
             .unwrap_or_default()
     }
 
+    /// See [`View::partial_source`].
+    pub(crate) fn partial_source(&self) -> Option<String> {
+        self.feature::<Replicas>().view()?.partial_source()
+    }
+
     pub(super) fn view(&self) -> &View {
         self.feature::<Replicas>().view.get_or_init(|| {
             let view = View::partial(self.name(), self.feature::<Replicas>().started);

@@ -14,11 +14,12 @@ use tokio::time::Instant;
 
 use super::deletions::Deletions;
 use super::ended::{ENDED_MAX, EndedSession, ended_by};
-use super::partial::{Excerpt, Source, Update, Wanted};
+use super::partial::{Excerpt, Source, Update};
 use super::scopes::{Changes, Scope, Scopes};
 use crate::steps;
 use crate::sync::{read_lock, write_lock};
 use crate::topics::authority::Decided;
+use crate::topics::authority::Wanted;
 
 /// Maximum number of recent commands retained for followers, along with their outcomes for waiting
 /// writers.

@@ -214,6 +214,11 @@ impl View {
         self.follower().leader(Instant::now()).map(str::to_owned)
     }
 
+    /// Returns the voter that a partial replica polls.
+    pub fn partial_source(&self) -> Option<String> {
+        self.follower().partial_source().map(str::to_owned)
+    }
+
     /// Returns the highest revision that this member has seen, even if the voters have lost it
     /// since.
     pub fn highest_revision(&self) -> u64 {

@@ -5,6 +5,7 @@
 
 mod sessions;
 mod trailers;
+pub(crate) mod wanted;
 
 use bytes::Bytes;
 use thane_core::CommandError;
@@ -22,6 +23,8 @@ use thane_wire::{DecodeError, Error, ErrorKind, legacy_errors};
 pub use self::sessions::{Holdings, SessionReport, Standing};
 #[doc(hidden)]
 pub use self::trailers::{Assurance, Hints, relay, relayed};
+#[doc(hidden)]
+pub use self::wanted::Wanted;
 use super::{Sender, unexpected};
 use crate::calls;
 use crate::node::Node;

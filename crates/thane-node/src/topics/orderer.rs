@@ -1,6 +1,7 @@
 //! Totally ordered publishing: the queue in which messages and commands wait for the voters.
 
 pub mod batching;
+mod detour;
 mod exchange;
 mod group;
 mod leader_route;
@@ -400,6 +401,20 @@ impl Node {
     ) -> Result<Bytes, CallError> {
         let is_bulk = request.len() > SMALL_REQUEST_BYTES_MAX;
         let line = service(group) + if is_bulk { BULK_LINES } else { 0 };
+        self.call_voter_on(line, voter, voters, group, request, timeout)
+            .await
+    }
+
+    /// Like [`Node::call_voter`], on the connection with this number.
+    async fn call_voter_on(
+        &self,
+        line: u8,
+        voter: &str,
+        voters: &[String],
+        group: u32,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
         // A retry would only add to the bytes that are still on their way.
         let timeout = timeout + Duration::from_secs(request.len() as u64) / BANDWIDTH_MIN;
         let mut marks = self.inner.hub.marks();

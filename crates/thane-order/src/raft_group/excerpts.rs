@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane::calls::BODY_BYTES_MAX;
-use thane::consistent::{Position, Wanted};
+use thane::consistent::Position;
 use thane::sync::lock;
-use thane::topics::authority::{Answer, Hints};
+use thane::topics::authority::{Answer, Hints, Wanted};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 

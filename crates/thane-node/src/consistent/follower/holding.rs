@@ -46,6 +46,10 @@ impl Follower {
         matches!(self.holding, Holding::Full)
     }
 
+    pub(in crate::consistent) fn partial_source(&self) -> Option<&str> {
+        self.subscriptions().and(self.source.as_deref())
+    }
+
     /// Whether the replica is partial, and nothing uses it.
     pub(in crate::consistent) fn is_idle(&self) -> bool {
         self.waiting_since.is_none() && self.subscriptions().is_some_and(Subscriptions::is_idle)

@@ -11,11 +11,10 @@ use thane_core::consistent::{
 };
 use thane_wire::wire::{Wire as _, Writer};
 
-use super::messages::{
-    Ask, Cut, Delays, Excerpt, Group, HeldSession, OutcomePage, Range, Segment, Wanted,
-};
+use super::messages::{Cut, Delays, Excerpt, Group, HeldSession, OutcomePage, Range};
 use super::sessions;
 use crate::consistent::deletions::Deletions;
+use crate::topics::authority::wanted::{Ask, Segment, Wanted};
 
 /// Maximum size of a response, before its last item. That item can be a value of 512 KiB, and a call
 /// carries little more than 1 MiB.

@@ -1,68 +1,17 @@
-//! The request of a partial replica, and a voter's response.
+//! A voter's response to a partial replica's [request](crate::topics::authority::wanted).
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use thane_core::consistent::limits::{DELAYS_MAX, SESSIONS_MAX};
-use thane_core::consistent::{LockDelay, Outcome, Pair, Part, Session, SessionId, Summary};
+use thane_core::consistent::{LockDelay, Outcome, Pair, Session, SessionId, Summary};
 use thane_wire::wire::{self, Most, Unbounded, Wire as _, Writer, wire};
 
-use super::sessions::GROUPS;
 use crate::topics::authority::Assurance;
+use crate::topics::authority::wanted::OUTCOMES_MAX;
 
-/// Maximum number of parts in a request. A voter looks at each of them for every poll.
-pub(super) const PARTS_MAX: usize = 4096;
-/// Maximum number of outcomes in a request, which is as many writes as a client may pipeline.
-pub(super) const OUTCOMES_MAX: usize = 1024;
-/// Maximum number of segments of one prefix. A load has two, and each burst of writes adds one.
-pub(super) const SEGMENTS_MAX: usize = 8;
 /// The first byte of a response with an excerpt. Answers and the replies of a restore have lower ones.
 const EXCERPT: u8 = 30;
-
-/// What a partial replica asks of a voter. It travels as a hint on a poll, so a voter of an earlier
-/// release responds as to a full replica.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wanted {
-    /// Tells apart the replicas of one member. A poll ends the wait of the same replica's last poll.
-    pub reader: u64,
-    /// The voter waits until it has this revision, which is known to be committed.
-    pub revision: u64,
-    /// The approximate maximum size of the response.
-    pub(super) bytes_max: u64,
-    /// The [digest](super::cut::digest_of_delays) of the lock delays that the replica has.
-    pub(super) delays: u64,
-    /// The voter serves these in order, until the response is full.
-    pub(super) asks: Vec<Ask>,
-    /// The revisions whose outcomes writers are waiting for, each with the number of its pairs that
-    /// have arrived.
-    pub(super) outcomes: Vec<(u64, u64)>,
-}
-
-/// One part, and what the replica has of it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ask {
-    pub(super) part: Part,
-    /// For keys. Empty if they are all at the position of the poll.
-    pub(super) segments: Vec<Segment>,
-    /// For sessions: the digest of each group.
-    pub(super) digests: Vec<u64>,
-}
-
-/// Consecutive keys that a replica has at one revision. They start after the previous segment.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Segment {
-    /// The last key, or `None` in the last segment.
-    pub(super) until: Option<Arc<str>>,
-    /// The revision, or `None` if the replica does not have the keys.
-    pub(super) since: Option<u64>,
-}
-
-impl Segment {
-    /// The only segment of a part.
-    pub(super) fn whole(since: Option<u64>) -> Vec<Self> {
-        vec![Self { until: None, since }]
-    }
-}
 
 /// The changes to the wanted parts, up to the revision of its summary.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,7 +50,7 @@ pub(super) struct OutcomePage {
 /// All sessions in a group whose digest differs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Group {
-    /// The index of the [`Ask`].
+    /// The index of the `Ask`.
     pub(super) ask: u32,
     pub(super) number: u32,
     pub(super) sessions: Vec<HeldSession>,
@@ -120,7 +69,7 @@ pub(super) struct HeldSession {
 /// The changes to consecutive keys of one part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Range {
-    /// The index of the [`Ask`].
+    /// The index of the `Ask`.
     pub(super) ask: u32,
     /// The key before the first, unless the range starts with the part.
     pub(super) after: Option<Arc<str>>,
@@ -137,16 +86,13 @@ pub(super) struct Range {
 /// The end of a full response. It has all changes before this point, and none after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Cut {
-    /// The index of the first [`Ask`] that is incomplete.
+    /// The index of the first `Ask` that is incomplete.
     pub(super) ask: u32,
     /// Its last key that is up to date, if any is.
     pub(super) reached: Option<Arc<str>>,
 }
 
 wire! {
-    struct Wanted[6..] { reader, revision, bytes_max, delays, asks: Most<{ 2 * PARTS_MAX }>, outcomes: Most<OUTCOMES_MAX> }
-    struct Ask { part, segments: Most<SEGMENTS_MAX>, digests: Most<GROUPS> }
-    struct Segment { until, since }
     struct Excerpt { summary, time, sessions_changed, is_reset, outcomes: Most<OUTCOMES_MAX>, delays, groups: Unbounded, ranges: Unbounded, cut }
     struct Delays { all: Most<DELAYS_MAX> }
     struct OutcomePage { revision, outcome, is_last }
@@ -154,13 +100,6 @@ wire! {
     struct HeldSession { id, session, locks: Unbounded }
     struct Range { ask, after, until, is_whole, pairs: Unbounded, deleted: Unbounded, deleted_until }
     struct Cut[2] { ask, reached }
-}
-
-impl Wanted {
-    /// The parts.
-    pub fn parts(&self) -> impl Iterator<Item = &Part> {
-        self.asks.iter().map(|ask| &ask.part)
-    }
 }
 
 impl Excerpt {

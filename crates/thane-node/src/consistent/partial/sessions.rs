@@ -4,9 +4,7 @@
 use thane_core::consistent::{ConsistentStore, Part, SessionId};
 use thane_wire::wire::{Wire as _, Writer};
 
-/// The number of groups into which all sessions are divided. A change costs a whole group, which has
-/// about 256 sessions when the cluster is at its limit.
-pub(super) const GROUPS: usize = 64;
+use crate::topics::authority::wanted::GROUPS;
 
 /// The sessions of a part, divided into groups. A part with keys has no groups.
 pub(super) fn groups(store: &ConsistentStore, part: &Part) -> Vec<Vec<SessionId>> {

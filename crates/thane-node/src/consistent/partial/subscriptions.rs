@@ -11,11 +11,12 @@ use tokio::time::Instant;
 
 use super::cut::{self, PAGE_BYTES_MAX};
 use super::draft::Draft;
-use super::messages::{
-    Ask, Cut, Excerpt, OUTCOMES_MAX, OutcomePage, PARTS_MAX, SEGMENTS_MAX, Segment, Wanted,
-};
+use super::messages::{Cut, Excerpt, OutcomePage};
 use super::sessions;
 use crate::consistent::{REPLICA_TIMEOUT, Replica};
+use crate::topics::authority::wanted::{
+    Ask, OUTCOMES_MAX, PARTS_MAX, SEGMENTS_MAX, Segment, Wanted,
+};
 
 /// Maximum total length of the keys and prefixes in a request, which must fit into a call.
 const TEXT_BYTES_MAX: usize = 512 << 10;

@@ -11,9 +11,9 @@ use thane_core::consistent::{
 };
 use tokio::time::Instant;
 
-use super::messages::PARTS_MAX;
 use super::*;
 use crate::consistent::{Replica, Scope};
+use crate::topics::authority::wanted::PARTS_MAX;
 use crate::topics::authority::{Assurance, Decided};
 
 struct Pairing {

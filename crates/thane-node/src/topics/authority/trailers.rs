@@ -8,8 +8,7 @@ use thane_core::consistent::{Position, SessionId};
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form as _, Last, Most, Reader, Wire, Writer, wire};
 
-use super::{Answer, Question, SessionReport};
-use crate::consistent::Wanted;
+use super::{Answer, Question, SessionReport, Wanted};
 
 /// The tag of a question that a voter relays to the leader. The member's question follows
 /// unchanged.

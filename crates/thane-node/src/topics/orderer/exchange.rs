@@ -5,9 +5,10 @@ use thane_core::CommandError;
 use tokio::time::Instant;
 
 use super::proposer::{Action, CALL_TIMEOUT, Proposal, Proposer};
-use crate::calls::CallError;
+use crate::calls::{CallError, out_of_band_line};
 use crate::node::Node;
 use crate::topics::Sender;
+use crate::topics::authority::service;
 
 /// The callers of a batch. Writes and renewals treat their outcomes differently.
 pub(super) trait Callers<T> {
@@ -39,9 +40,14 @@ impl Node {
             match action {
                 None => return,
                 Some(Action::Call(voter, request)) => {
-                    let response = self
-                        .call_voter(&voter, voters, group, request, CALL_TIMEOUT)
-                        .await;
+                    let response = if proposer.is_on_detour() {
+                        let line = out_of_band_line(service(group));
+                        self.call_voter_on(line, &voter, voters, group, request, CALL_TIMEOUT)
+                            .await
+                    } else {
+                        self.call_voter(&voter, voters, group, request, CALL_TIMEOUT)
+                            .await
+                    };
                     callers.inspect(proposer, &response);
                     proposer.receive(Instant::now(), voter, response);
                 }

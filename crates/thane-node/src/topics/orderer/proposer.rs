@@ -176,6 +176,7 @@ impl<T> Proposer<T> {
         Self {
             is_registered: true,
             purpose: Purpose::Renewals,
+            route: LeaderRoute::with_detours(sender.life),
             ..Self::new(sender)
         }
     }
@@ -219,6 +220,17 @@ impl<T> Proposer<T> {
         if let Some(leader) = leader {
             self.route.suggest(leader, now);
         }
+    }
+
+    /// Tells the proposer which voter this member's partial replica polls. That voter relays renewals
+    /// for a while after an election.
+    pub fn set_relay(&mut self, voter: Option<String>) {
+        self.route.set_relay(voter);
+    }
+
+    /// Whether the last [`Action::Call`] belongs on the connection of the replica's polls.
+    pub const fn is_on_detour(&self) -> bool {
+        self.route.is_on_detour()
     }
 
     /// The length of an [`Action::Pause`].

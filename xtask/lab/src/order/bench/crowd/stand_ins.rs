@@ -198,15 +198,17 @@ impl StandIn {
             caller: (),
         };
         let voters = self.voters().await.context("the node has stopped")?;
+        proposer.set_relay(view.partial_source());
         proposer.suggest_leader(view.leader(), Instant::now());
         proposer.propose(self.sender(member), voters, vec![proposal]);
         let mut standing = None;
         while let Some(action) = proposer.poll(Instant::now(), 0, || 0) {
             match action {
                 Action::Call(voter, request) => {
+                    let line = self.line + u8::from(proposer.is_on_detour());
                     let call = self
                         .node
-                        .call_on(self.line, &voter, SERVICE, request, CALL_TIMEOUT);
+                        .call_on(line, &voter, SERVICE, request, CALL_TIMEOUT);
                     let response = call.await;
                     standing = proposer.take_renewed(&response).pop();
                     proposer.receive(Instant::now(), voter, response);
