@@ -609,13 +609,13 @@ fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
         (_, _, 0 | 1) => "complete".to_owned(),
         (.., seconds) => format!("out of sync with other members for {seconds} s"),
     };
-    let memory = match number("bytes") {
+    let size = |name: &str| match number(name) {
         small @ ..0x10_0000 => format!("{} KiB", small.div_ceil(1 << 10)),
         bytes => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
     };
     let mut rows: Vec<[String; 2]> = [
         ["keys", &number("keys").to_string()],
-        ["memory", &memory],
+        ["memory", &size("bytes")],
         ["state", &state],
         ["conflicts", &number("conflicts").to_string()],
         ["watches", &number("watches").to_string()],
@@ -625,6 +625,11 @@ fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if keys.is_consistent() {
         // Only the store has conflicts, and counts its watches.
         rows.truncate(3);
+    }
+    if found.contains_key("held_bytes") {
+        let held = size("held_bytes");
+        let text = format!("this agent holds {held}; the rows above describe the voters' copy");
+        rows.push(["partial".to_owned(), text]);
     }
     if number("kept") == 0 {
         rows.push([

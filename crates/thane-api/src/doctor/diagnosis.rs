@@ -243,7 +243,7 @@ wire_form! {
         records_max: Option<u64>,
         bans: Option<u64>,
         untrusted: Option<u64>,
-        /// What the replica holds, if the agent is set to have a partial one.
+        /// Which of the consistent keys a non-voter holds.
         partial: Option<String>,
         /// `ok` or `failing`.
         disk: Option<String>,

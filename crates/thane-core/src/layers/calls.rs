@@ -404,7 +404,12 @@ impl command::Command for Command {
             } => {
                 calls
                     .call(cx, (member, line), (id, service), &body)
-                    .map_err(|refused| Error::unavailable(refused.to_string()))?;
+                    .map_err(|refused| match refused {
+                        Refused::NotThere { name } => Error::unavailable(format!(
+                            "{name} is not a live member, or does not accept calls"
+                        )),
+                        refused => Error::unavailable(refused.to_string()),
+                    })?;
             }
             Self::Answer {
                 stream,

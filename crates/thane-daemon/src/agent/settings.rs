@@ -271,7 +271,7 @@ impl Settings {
             record: own_files
                 .record
                 .map(|path| (path, mebibytes(config.int(keys::RECORD_LIMIT)))),
-            keep_prefixes: config.list_if_set(keys::KEEP_PREFIXES).map(<[_]>::to_vec),
+            keep_prefixes: keep_prefixes(&config, &mut warnings),
             topic_memory: mebibytes(config.int(keys::TOPIC_MEMORY)),
             handlers,
             handler_timeout: span(&config, keys::EVENT_HANDLER_TIMEOUT)?
@@ -532,6 +532,20 @@ fn operator_keys(config: &Layer) -> anyhow::Result<Vec<OperatorPublicKey>> {
         );
     }
     Ok(keys.into_iter().collect())
+}
+
+/// Warns of a prefix that looks like a pattern or a path, because it would keep nothing.
+fn keep_prefixes(config: &Layer, warnings: &mut Vec<String>) -> Option<Vec<String>> {
+    let prefixes = config.list_if_set(keys::KEEP_PREFIXES)?;
+    for prefix in prefixes {
+        let meant = prefix.trim_start_matches('/').trim_end_matches('*');
+        if meant != prefix {
+            warnings.push(format!(
+                "keep_prefixes matches {prefix:?} literally; you probably mean {meant:?}"
+            ));
+        }
+    }
+    Some(prefixes.to_vec())
 }
 
 /// Converts a limit in MiB to bytes, or to `None` if it is not set.

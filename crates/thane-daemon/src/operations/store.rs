@@ -327,7 +327,8 @@ impl StoreOperation for WatchKeys {
     async fn apply(self, kv: Kv, cx: Context<'_>) -> Result<KeyUpdates, Error> {
         cx.watches
             .next(cx.principal, self, |prefix| {
-                Ok(Updates::Store(kv.watch(prefix)?))
+                let watch = kv.watch(&prefix);
+                async { Ok(Updates::Store(watch?)) }
             })
             .await
     }

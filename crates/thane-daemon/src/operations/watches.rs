@@ -90,7 +90,7 @@ impl Watches {
 
     /// Returns a watch's pending updates. If there are none, waits for the next update until the
     /// client's timeout. `open` starts watching a prefix.
-    pub(super) async fn next(
+    pub(super) async fn next<F: Future<Output = Result<Updates, Error>>>(
         &mut self,
         principal: &Principal,
         WatchKeys {
@@ -98,10 +98,10 @@ impl Watches {
             watch: mut number,
             wait_ns,
         }: WatchKeys,
-        open: impl Fn(&str) -> Result<Updates, Error>,
+        open: impl Fn(String) -> F,
     ) -> Result<KeyUpdates, Error> {
         if number == 0 {
-            number = self.add(principal, prefix.clone(), open(&prefix)?)?;
+            number = self.add(principal, prefix.clone(), open(prefix).await?)?;
         }
         let watch = self.all.get_mut(&number).ok_or_else(|| {
             Error::not_found("this connection has no such watch; use watch number 0 to start one")
@@ -109,7 +109,7 @@ impl Watches {
         if !watch.principal.has_same_rules(principal) {
             // The caller's rules have changed which keys it can see, so the client has to start
             // over.
-            watch.updates = open(&watch.prefix)?;
+            watch.updates = open(watch.prefix.clone()).await?;
             watch.principal = principal.clone();
             return Ok(KeyUpdates {
                 watch: number,

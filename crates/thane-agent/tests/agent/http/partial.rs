@@ -1,7 +1,7 @@
 //! Agents that hold only the consistent keys that they use.
 
 use super::*;
-use crate::support::commands::{thane, try_command};
+use crate::support::commands::{command, thane, try_command};
 use crate::voters::Folders;
 
 fn partial_agent(last: u8, voter: u8) -> Agent {
@@ -80,6 +80,33 @@ fn a_partial_agent_serves_every_kind_of_request_and_holds_only_what_it_uses() {
     let file = directory.path().join("backup").display().to_string();
     let (is_saved, reason) = try_command(&b, &["backup", "save", "-stale", &file]);
     assert!(!is_saved && reason.contains("keep_prefixes"), "{reason}");
+}
+
+#[test]
+fn a_running_template_holds_only_the_keys_that_it_reads() {
+    let folders = Folders::new();
+    let a = Agent::consul_voter(184, &folders);
+    a.consul("PUT", "kv/app/one", "1");
+    a.consul("PUT", "kv/config/two", "2");
+    a.consul("PUT", "kv/unused", &"x".repeat(100_000));
+    let b = partial_agent(185, 184);
+    let directory = tempdir().unwrap();
+    let [source, target] = ["source", "target"].map(|name| directory.path().join(name));
+    std::fs::write(&source, "{{ key('app/one') }} {{ key('config/two') }}").unwrap();
+    let files = format!("{}:{}", source.display(), target.display());
+    let _template = Agent::run(command(&b, &["template", &files]));
+    let renders = |text: &str| {
+        let is_rendered = || std::fs::read_to_string(&target).is_ok_and(|it| it == text);
+        wait_until("the template is rendered", is_rendered);
+    };
+    renders("1 2");
+    for value in ["3", "4"] {
+        a.consul("PUT", "kv/config/two", value);
+        renders(&format!("1 {value}"));
+    }
+
+    let (_, status) = thane(&b, &["kv", "status"]);
+    assert!(status.contains("this agent holds 1 KiB"), "{status}");
 }
 
 #[test]

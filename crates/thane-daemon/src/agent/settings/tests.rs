@@ -174,6 +174,15 @@ fn positional_arguments_are_ignored_with_a_warning() {
 }
 
 #[test]
+fn a_kept_prefix_that_looks_like_a_pattern_causes_a_warning() {
+    assert!(settings(&["-keep-prefix=cfg/"]).warnings.is_empty());
+    assert_eq!(
+        settings(&["-keep-prefix=/cfg/*"]).warnings,
+        [r#"keep_prefixes matches "/cfg/*" literally; you probably mean "cfg/""#]
+    );
+}
+
+#[test]
 fn small_durations_are_raised_with_a_warning() {
     let found = settings(&[
         "-retry-interval=10ms",

@@ -76,11 +76,17 @@ impl Caller {
             .into_iter()
             .any(|freshness| matches!(freshness, Freshness::Stale { .. }));
         if consistency == Consistency::Linearizable && is_stale {
-            return Err(Error::unavailable(
-                "this agent is cut off from other members, so its data may be incomplete; use \
-                 another agent, remove members that are gone permanently with 'thane force-leave', \
-                 or save what it has with -stale",
-            ));
+            let is_partial = own.wants_partial_replica() && own.loaded_consistent_parts().is_some();
+            let advice = if is_partial {
+                "use a voter, because this agent holds only the consistent keys that it uses \
+                 (keep_prefixes)"
+            } else {
+                "use another agent, remove members that are gone permanently with 'thane \
+                 force-leave', or save what it has with -stale"
+            };
+            return Err(Error::unavailable(format!(
+                "this agent is cut off from other members, so its data may be incomplete; {advice}"
+            )));
         }
         if let Some(kv) = &kv {
             store::wait_for_restore(kv).await?;

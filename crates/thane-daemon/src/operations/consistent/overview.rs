@@ -64,7 +64,8 @@ impl<T: Send, F: FnOnce(&ConsistentStore, &Principal) -> T + Send> Operation
     }
 }
 
-/// Reports the same statistics as the store. Those that do not apply are 0.
+/// Reports the same statistics as the store. Those that do not apply are 0. A partial replica reports
+/// the cluster's totals, and adds `held_bytes`.
 impl Operation for ConsistentKeysStatus {
     type Output = BTreeMap<String, String>;
     const VIEW: View = View::ConsistentKeys;
@@ -81,6 +82,8 @@ impl Operation for ConsistentKeysStatus {
             ..StoreNumbers::default()
         }
         .into_wire();
+        let held = kv.read(|store| store.coverage().map(|_| store.cached_pairs().bytes()));
+        numbers.extend(held.map(|bytes| ("held_bytes".to_owned(), bytes.to_string())));
         if let Freshness::Stale { age } = kv.freshness() {
             numbers.insert("stale_seconds".to_owned(), age.as_secs().to_string());
         }

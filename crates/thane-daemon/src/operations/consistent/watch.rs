@@ -3,7 +3,7 @@
 
 use thane::Error;
 use thane::access::{Kind, Need};
-use thane::consistent::{Part, Scope};
+use thane::consistent::{Part, Scope, Usage};
 use thane_wire::rpc::{KeyUpdates, WatchConsistentKeys, WatchKeys};
 
 use crate::events::kv::PairWatch;
@@ -65,30 +65,24 @@ impl Operation for WatchConsistentKeys {
             wait_ns,
             is_stale,
         } = self;
-        let parts = [Part::Prefix(prefix.as_str().into())];
-        let kv = cx
-            .read_parts(&parts, Consistency::unless_stale(is_stale))
-            .await?;
-        let open = |prefix: &str| {
-            let watch = PairWatch::new(
-                kv.clone(),
-                Scope::Prefix(prefix.to_owned()),
-                cx.principal.clone(),
-            );
-            Ok(Updates::Consistent(Box::new(
-                watch.accepting_stale(is_stale),
-            )))
+        let usage = Usage::read(is_stale);
+        let (node, principal) = (cx.node().clone(), cx.principal);
+        // A running watch holds its own keys. If it has selected several, the prefix in its requests
+        // may cover many more.
+        let open = |prefix| {
+            let node = &node;
+            async move {
+                let scope = Scope::Prefix(prefix);
+                let kv = node.consistent_parts(&[Part::from(&scope)], usage).await?;
+                let watch = PairWatch::new(kv, scope, principal.clone()).accepting_stale(is_stale);
+                Ok(Updates::Consistent(Box::new(watch)))
+            }
         };
-        cx.watches
-            .next(
-                cx.principal,
-                WatchKeys {
-                    prefix,
-                    watch,
-                    wait_ns,
-                },
-                open,
-            )
-            .await
+        let request = WatchKeys {
+            prefix,
+            watch,
+            wait_ns,
+        };
+        cx.watches.next(principal, request, open).await
     }
 }

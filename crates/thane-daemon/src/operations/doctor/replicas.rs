@@ -62,7 +62,7 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         (replica.bytes, replica.bytes_max) = usage(used.bytes, used.bytes_max);
         (replica.sessions, replica.sessions_max) = usage(used.sessions, SESSIONS_MAX);
     }
-    diagnosis.replica_consistent.partial = describe_partial(&agent.node);
+    diagnosis.replica_consistent.partial = describe_held(&agent.node).await;
     diagnosis.hidden_keys = super::hidden_keys::count(agent)
         .await
         .filter(|hidden| hidden.count > 0);
@@ -71,31 +71,41 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
     diagnosis.survey.unset = survey.unset as u64;
 }
 
-/// Describes what the replica holds, if the agent is set to have a partial one.
-fn describe_partial(node: &Node) -> Option<String> {
-    if !node.wants_partial_replica() {
+/// Describes which consistent keys a non-voter holds. It names none, because the caller may not be
+/// allowed to read them.
+async fn describe_held(node: &Node) -> Option<String> {
+    let card = node.authority().await.ok()??;
+    if card.voters.iter().any(|voter| voter == node.name()) {
         return None;
     }
-    let Some(parts) = node.loaded_consistent_parts() else {
-        return Some("all, because it is a voter or a voter could not send parts".to_owned());
+    let parts = node.loaded_consistent_parts();
+    let text = match (&parts, node.wants_partial_replica()) {
+        (Some(parts), true) if !parts.is_empty() => return Some(describe_parts(node, parts)),
+        (Some(_), true) => "none, because nothing on it uses them",
+        (Some(_), false) => "none yet, and loads all of them on first use",
+        (None, true) => {
+            "all until it restarts, because it was a voter, has followed a voter of an earlier \
+             release, or has a session with very many locks"
+        }
+        (None, false) => "all",
     };
-    if parts.is_empty() {
-        return Some("none, because nothing on it uses them".to_owned());
-    }
-    let count = |is_meant: fn(&Part) -> bool, noun| {
-        plural(
-            parts.iter().filter(|part| is_meant(part)).count() as u64,
-            noun,
-        )
-    };
-    let keys = count(|part| matches!(part, Part::Key(_)), "single key");
-    let prefixes = count(|part| matches!(part, Part::Prefix(_)), "tree");
-    let sessions = count(|part| matches!(part, Part::Session(_)), "session");
+    Some(text.to_owned())
+}
+
+fn describe_parts(node: &Node, parts: &[Part]) -> String {
     let bytes = node.peek_consistent_keys(|store| store.cached_pairs().bytes());
     let kibibytes = bytes.unwrap_or(0).div_ceil(1 << 10);
-    Some(format!(
-        "{keys}, {prefixes} and {sessions} ({kibibytes} KiB)"
-    ))
+    if parts.contains(&Part::Prefix("".into())) {
+        return format!("all, for as long as a client uses them all ({kibibytes} KiB)");
+    }
+    let count = |is_meant: fn(&Part) -> bool| parts.iter().filter(|part| is_meant(part)).count();
+    let keys = plural(count(|it| matches!(it, Part::Key(_))) as u64, "single key");
+    let sessions = plural(count(|it| matches!(it, Part::Session(_))) as u64, "session");
+    let prefixes = match count(|it| matches!(it, Part::Prefix(_))) {
+        1 => "1 prefix".to_owned(),
+        count => format!("{count} prefixes"),
+    };
+    format!("{keys}, {prefixes} and {sessions} ({kibibytes} KiB)")
 }
 
 fn with_freshness(freshness: Freshness) -> Replica {
