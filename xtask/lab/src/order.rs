@@ -15,6 +15,7 @@ use std::{
 };
 pub(crate) use xtask_workload::{TOKEN, http};
 use xtask_workload::{
+    flood,
     link::{Link, PORT, TOPIC, create},
     retry,
     voters::VOTERS,
@@ -93,10 +94,12 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
         .build()?)
 }
 
-/// Adds a flag that makes the agents from `first` on partial.
+/// Adds flags that make the agents from `first` on partial. They keep the bulk data of `chaos order`,
+/// so that a slow line makes them fall behind too.
 fn partial_from(first: usize, flags: Extra) -> Extra {
     Arc::new(move |agent| {
-        let partial = (agent >= first).then(|| "-keep-prefix=unused/".to_owned());
+        let kept = ["ballast/", flood::KEY].map(|prefix| format!("-keep-prefix={prefix}"));
+        let partial = kept.into_iter().filter(|_| agent >= first);
         flags(agent).into_iter().chain(partial).collect()
     })
 }

@@ -49,7 +49,7 @@ const FREED_INLINE_MAX: usize = 10_000;
 /// The consistent keys on this member. A voter applies its Raft log to one replica. Applications
 /// read a second replica, which outlives the voter. That replica either mirrors the local voter's,
 /// so that each command is applied and stored once, or applies the commands that it receives from
-/// another voter, or is [partial](super::partial).
+/// another voter, or is partial.
 ///
 /// This type is for code that runs voters. Applications use [`ConsistentKv`](super::ConsistentKv).
 #[derive(Debug, Clone, Default)]
