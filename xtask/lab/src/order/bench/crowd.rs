@@ -17,6 +17,7 @@ use crate::{
 use anyhow::{Context as _, Result, ensure};
 use http::Method;
 use std::{
+    collections::BTreeSet,
     fs,
     sync::{
         Arc,
@@ -202,8 +203,14 @@ impl Tally {
 trait Writer: Send {
     fn put(&mut self, key: String, value: String) -> impl Future<Output = Result<()>> + Send;
 
-    async fn store_bulk(&mut self, megabytes: usize) -> Result<()> {
-        for number in 0..megabytes * 1_000_000 / BULK_VALUE_BYTES {
+    /// Stores the watched keys and the bulk data. Consul wakes the watchers of a missing key on every
+    /// write, which would be an unfair comparison.
+    async fn prepare(&mut self, load: Load) -> Result<()> {
+        let watched: BTreeSet<_> = (0..load.members).flat_map(watched_keys).collect();
+        for key in watched {
+            self.put(key, "setting".to_owned()).await?;
+        }
+        for number in 0..load.megabytes * 1_000_000 / BULK_VALUE_BYTES {
             let value = value(number as u64, BULK_VALUE_BYTES);
             self.put(format!("bulk/{number}"), value).await?;
         }

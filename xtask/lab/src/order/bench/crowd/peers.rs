@@ -20,10 +20,7 @@ use tokio::{task::JoinSet, time::sleep};
 /// Returns the number of sessions that were lost.
 pub(super) async fn consul(load: Load) -> Result<u64> {
     let cluster = Cluster::start(System::Consul, VOTERS).await?;
-    Http::to(cluster.ip(0))
-        .await?
-        .store_bulk(load.megabytes)
-        .await?;
+    Http::to(cluster.ip(0)).await?.prepare(load).await?;
     let tally = Arc::<Tally>::default();
     let mut members = JoinSet::new();
     for member in 0..load.members {
@@ -90,7 +87,7 @@ pub(super) async fn etcd(load: Load) -> Result<u64> {
     let servers = etcd::start(&etcd::program()?, &folders.0, &ips)?;
     etcd::leader(&ips).await?;
     let mut application = Etcd::connect(ips[0]).await?;
-    application.store_bulk(load.megabytes).await?;
+    application.prepare(load).await?;
     let tally = Arc::<Tally>::default();
     let mut members = JoinSet::new();
     for member in 0..load.members {

@@ -43,11 +43,7 @@ pub(super) async fn measure(program: &Path, load: Load) -> Result<u64> {
     let mut voters = Voters::start(program).await?;
     let leader = voters.leader().await?;
     let follower = (leader + 1) % VOTERS;
-    voters
-        .http(follower)
-        .await?
-        .store_bulk(load.megabytes)
-        .await?;
+    voters.http(follower).await?.prepare(load).await?;
 
     let mut nodes = Vec::new();
     for number in 0..load.members.div_ceil(STAND_INS_PER_NODE) {
