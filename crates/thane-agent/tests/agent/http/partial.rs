@@ -83,6 +83,23 @@ fn a_partial_agent_serves_every_kind_of_request_and_holds_only_what_it_uses() {
 }
 
 #[test]
+fn doctor_does_not_report_a_full_replica_that_has_not_loaded() {
+    let folders = Folders::new();
+    let mut a = Agent::consul_voter(186, &folders);
+    a.consul("PUT", "kv/one", "1");
+    let join = format!("-join={}:7946", crate::loopback::own_host(186));
+    let b = Agent::with_http(187, &["-node=b", &join, "-kv=consistent"]);
+    let reports = |text: &str| {
+        wait_until(text, || try_command(&b, &["doctor"]).1.contains(text));
+    };
+    reports("it holds none yet");
+
+    a.kill();
+    assert_eq!(b.consul("GET", "kv/one?stale", "").status, 500);
+    reports("it holds no complete copy yet");
+}
+
+#[test]
 fn a_running_template_holds_only_the_keys_that_it_reads() {
     let folders = Folders::new();
     let a = Agent::consul_voter(184, &folders);

@@ -83,6 +83,9 @@ async fn describe_held(node: &Node) -> Option<String> {
         (Some(parts), true) if !parts.is_empty() => return Some(describe_parts(node, parts)),
         (Some(_), true) => "none, because nothing on it uses them",
         (Some(_), false) => "none yet, and loads all of them on first use",
+        (None, _) if node.consistent_kv_if_there().is_none() => {
+            "no complete copy yet, because it is still loading all of them"
+        }
         (None, true) => {
             "all until it restarts, because it was a voter, has followed a voter of an earlier \
              release, or has a session with very many locks"
