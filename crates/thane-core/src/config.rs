@@ -181,6 +181,7 @@ pub const USER_EVENT_BYTES_MAX: usize = 9216;
 /// Maximum value of a duration setting: about 292 years, as in Serf. Multiplied by any factor, it
 /// stays far below the limit of a [`Duration`].
 const SPAN_MAX: Duration = Duration::from_nanos(i64::MAX as u64);
+const WAN_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum value of a multiplier or fan-out setting.
 const FACTOR_MAX: u64 = 10_000;
 /// Maximum length of a name, in bytes. A name must fit into one packet several times.
@@ -257,7 +258,7 @@ impl Config {
             suspicion_mult: 6,
             push_pull_interval: Duration::from_secs(60),
             probe_timeout: Duration::from_secs(3),
-            probe_interval: Duration::from_secs(5),
+            probe_interval: WAN_PROBE_INTERVAL,
             gossip_nodes: 4,
             gossip_interval: Duration::from_millis(500),
             gossip_to_the_dead_time: Duration::from_secs(60),
@@ -279,6 +280,13 @@ impl Config {
             gossip_to_the_dead_time: Duration::from_secs(15),
             ..Self::lan(name, advertise)
         }
+    }
+
+    /// Whether these settings are as patient as those of [`Config::wan`], which suggests lines and
+    /// disks that should be spared.
+    #[doc(hidden)]
+    pub fn is_wide_area(&self) -> bool {
+        self.probe_interval >= WAN_PROBE_INTERVAL
     }
 
     /// Validates all settings.

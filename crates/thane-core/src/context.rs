@@ -15,6 +15,7 @@ pub(crate) mod fleet;
 pub(crate) mod held;
 pub(crate) mod identities;
 pub(crate) mod inherited;
+pub(crate) mod line;
 pub(crate) mod log;
 mod members;
 pub(crate) mod near;
@@ -26,6 +27,11 @@ pub(crate) mod ring;
 pub(crate) mod roll_call;
 pub(crate) mod search;
 pub(crate) mod send_rate;
+#[cfg_attr(
+    not(feature = "layers"),
+    expect(dead_code, reason = "only the built-in layers have sponsors")
+)]
+pub(crate) mod slow_lines;
 pub(crate) mod spread;
 pub(crate) mod streams;
 pub(crate) mod tunnels;
@@ -141,6 +147,8 @@ pub(crate) struct Context {
     /// See [`Node::extra_streams`](crate::Node::extra_streams).
     pub(crate) extra_streams: usize,
     pub(crate) tunnels: tunnels::Tunnels,
+    pub(crate) line: line::Line,
+    pub(crate) slow_lines: slow_lines::SlowLines,
     /// The last address that sent an HTTP request to the gossip port.
     pub(crate) last_http_client: Option<IpAddr>,
     /// `None` while identities are off.
@@ -246,6 +254,8 @@ impl Context {
             extra_callers: 0,
             extra_streams: 0,
             tunnels: tunnels::Tunnels::default(),
+            line: line::Line::default(),
+            slow_lines: slow_lines::SlowLines::default(),
             last_http_client: None,
             identities: None,
             statements: BroadcastQueue::new(seed),

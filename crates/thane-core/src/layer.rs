@@ -46,6 +46,8 @@ pub mod limits;
 mod own;
 pub(crate) mod registry;
 pub mod rows;
+#[cfg(feature = "layers")]
+mod slow_lines;
 
 use std::any::Any;
 use std::fmt;
@@ -169,6 +171,10 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// roll call has a result, and when the inherited failures change.
     #[doc(hidden)]
     fn search_changed(&mut self, _cx: &mut LayerContext<'_>) {}
+
+    /// Called before the driver drops the node.
+    #[doc(hidden)]
+    fn stopping(&mut self, _cx: &mut LayerContext<'_>) {}
 
     /// Returns the names of the cluster's voters. Called only on the layer that carries calls to
     /// them.

@@ -151,7 +151,7 @@ pub use membership::interner::Interner;
 pub use membership::networks::{
     NETWORK_NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, announced_tags, shared_network,
 };
-pub use node::{Node, Occupancy, Prune, Replay, StreamFailure};
+pub use node::{LineReport, Node, Occupancy, Prune, Replay, StreamFailure};
 #[cfg(feature = "layers")]
 pub use start::startup::{Startup, StartupError};
 pub use thane_wire::coordinate::Coordinate;

@@ -17,6 +17,7 @@
 //! | [`identities`] | admitting only members with a valid identity |
 //! | [`streams`] | TCP exchanges from dial to close |
 //! | [`tunnels`] | packets over TCP, where UDP is blocked |
+//! | [`own_line`] | announcing that this node's line is slow |
 //! | [`held`] | periods in which packets cannot be sent |
 //! | [`layers`] | commands to the layers on top of the node |
 //! | [`occupancy`] | sizes and limits of internal tables |
@@ -32,6 +33,7 @@ mod held;
 pub(crate) mod identities;
 mod layers;
 mod occupancy;
+mod own_line;
 mod packets;
 mod reconnect_guard;
 mod serf;
@@ -53,6 +55,8 @@ use self::detector::FailureDetector;
 use self::dissemination::Dissemination;
 use self::identities::Gatekeeper;
 pub use self::occupancy::Occupancy;
+pub use self::own_line::LineReport;
+use self::own_line::OwnLine;
 use self::serf::Serf;
 use self::serf::commands::Op;
 use self::serf::rejoin::Rejoin;
@@ -122,11 +126,14 @@ pub struct Node {
     seeds: Seeds,
     arrival: Arrival,
     gatekeeper: Gatekeeper,
+    own_line: OwnLine,
 }
 
 /// Minimum wake-up delay that counts as a pause (the process was stopped, swapped out or starved).
 /// The delay must also exceed the probe interval.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Minimum wake-up delay at which this node's measurements of its line are worthless.
+const STALL_MIN: Duration = Duration::from_millis(100);
 /// Maximum capacity of the output queue that is retained between inputs.
 const OUTPUTS_RETAINED: usize = 64;
 /// Maximum cluster size at which debug builds check the invariants after every input. The check
@@ -178,6 +185,7 @@ impl Node {
             seeds: Seeds::default(),
             arrival: Arrival::new(now),
             gatekeeper: Gatekeeper::default(),
+            own_line: OwnLine::default(),
         };
         node.detector
             .announce_self(&mut node.cx, Cause::Started, None);
@@ -299,7 +307,10 @@ impl Node {
 
     /// See [`ExtendedInput::StreamProgress`](crate::ExtendedInput::StreamProgress).
     pub(crate) fn handle_stream_progress(&mut self, now: Time, stream: StreamId) {
-        self.stream_input(now, stream, |node, stream| node.cx.extend_transfer(stream));
+        self.stream_input(now, stream, |node, stream| {
+            node.cx.extend_transfer(stream);
+            node.cx.note_movement(stream);
+        });
     }
 
     /// See [`ExtendedInput::AllowCallers`](crate::ExtendedInput::AllowCallers).
@@ -494,6 +505,12 @@ impl Node {
         self.cx.table[self.cx.own].view()
     }
 
+    /// The state that the parts share, for the getters of the built-in layers.
+    #[cfg(feature = "layers")]
+    pub(crate) const fn context(&self) -> &Context {
+        &self.cx
+    }
+
     /// The time of the last input.
     pub fn now(&self) -> Time {
         self.cx.now
@@ -640,6 +657,9 @@ impl Node {
         self.cx.inputs += 1;
         self.cx.now = self.cx.now.max(now);
         let late = self.cx.now.since(expected);
+        if late >= STALL_MIN {
+            self.cx.line.distrust_tests();
+        }
         if self.cx.config.detector.pause_doubt
             && late > PAUSE_MIN.max(self.cx.config.probe_interval)
         {
@@ -682,6 +702,13 @@ impl Node {
                 self.detector.probe_tick(&mut self.cx);
                 self.detector.observation_tick(&mut self.cx);
                 self.review_udp();
+                self.cx.keep_in_touch();
+                self.review_line();
+            }
+            Timer::LineTest => {
+                let voters = raft_log::active_voters(&self.cx, &self.layers);
+                self.cx.run_line_test(&voters);
+                self.review_line();
             }
             Timer::Heartbeat => self.detector.observation.send_next_heartbeat(&mut self.cx),
             Timer::HeartbeatLate { member } => {

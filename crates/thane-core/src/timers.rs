@@ -25,6 +25,8 @@ pub(crate) enum Timer {
     HeartbeatLate { member: MemberId },
     /// The current stage of this member's verification has ended.
     Verification { member: MemberId },
+    /// Measure the delay of this node's own line.
+    LineTest,
     /// Send the next pings of the roll call.
     RollCall,
     /// Send the next ping of a trial, or finish the trial.

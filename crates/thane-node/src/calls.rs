@@ -29,6 +29,7 @@
 //! requests in order.
 
 mod named;
+mod pending;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,6 +37,8 @@ use std::sync::{Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+#[doc(hidden)]
+pub use thane_core::calls::Patience;
 pub use thane_core::calls::{BODY_BYTES_MAX, WAITING_MAX};
 use thane_core::calls::{Command, Notification, Reconnect, Status};
 use thane_core::identity::Role;
@@ -47,6 +50,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use self::named::Request;
 use self::named::{Envelope, Handler};
+pub(crate) use self::pending::Pending;
 use crate::driver::{self, LayerHandle, Registry, Response};
 use crate::node::{Inner, Node};
 use crate::sync::lock;
@@ -88,9 +92,6 @@ pub const ROSTER_SERVICE: u8 = 30;
 /// response is JSON.
 #[doc(hidden)]
 pub const SURVEY_SERVICE: u8 = 31;
-
-/// Maximum length of another member's error message that is passed to the caller.
-const REASON_BYTES_MAX: usize = 512;
 
 const DISABLED: &str = "calls are disabled on this node; enable them with Builder::calls";
 
@@ -358,7 +359,8 @@ fn addressee(service: u8, body: &[u8]) -> u8 {
 }
 
 /// The connection that [`Node::call_out_of_band`] uses for a service.
-pub(crate) const fn out_of_band_line(service: u8) -> u8 {
+#[doc(hidden)]
+pub const fn out_of_band_line(service: u8) -> u8 {
     !service
 }
 
@@ -427,6 +429,45 @@ impl Node {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
+        let mut call = self.start_call(line, member, service, body).await?;
+        let response = self.within(timeout, call.response()).await;
+        response.unwrap_or_else(|| Err(call.timed_out()))
+    }
+
+    /// Like [`Node::call_on`], but the timeout follows the line: it grows with the round trip, and does
+    /// not end a transfer that is moving.
+    #[doc(hidden)]
+    pub async fn call_patiently(
+        &self,
+        line: u8,
+        member: &str,
+        service: u8,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let mut call = self.start_call(line, member, service, body).await?;
+        let response = call.patient_response(timeout, Duration::MAX).await;
+        response.unwrap_or_else(|| Err(call.timed_out()))
+    }
+
+    /// Examines the connection that carries the calls on this line to this member.
+    #[doc(hidden)]
+    pub async fn patience(&self, member: &str, line: u8) -> Patience {
+        let member = member.to_owned();
+        let now = self.now();
+        let patience = self.read(move |core| Patience::of(core, now, &member, line));
+        patience.await.unwrap_or_default()
+    }
+
+    /// Sends a request, and returns without waiting for the response.
+    pub(crate) async fn start_call(
+        &self,
+        line: u8,
+        member: &str,
+        service: u8,
+        body: Bytes,
+    ) -> Result<Pending<'_>, CallError> {
+        let began = tokio::time::Instant::now();
         if body.len() > BODY_BYTES_MAX {
             return Err(CallError::NotSent(format!(
                 "the request has {} bytes, and the maximum is {BODY_BYTES_MAX}",
@@ -477,22 +518,14 @@ impl Node {
                 Err(error) => return Err(CallError::NotSent(error.to_string())),
             }
         };
-        let answered = self.within(timeout, answer).await.and_then(Result::ok);
-        drop(waits);
-        let member = member.to_owned();
-        match answered {
-            Some((Status::Answered, body)) => Ok(body),
-            Some((Status::Busy, _)) => Err(CallError::Busy(member)),
-            // The body holds the reason for the rejection.
-            Some((Status::NoService, why)) if !why.is_empty() => Err(CallError::NotSent(
-                String::from_utf8_lossy(&why[..why.len().min(REASON_BYTES_MAX)]).into(),
-            )),
-            Some((Status::NoService, _)) => Err(CallError::NoService(member)),
-            Some((Status::Unreached, _)) => {
-                Err(CallError::NotSent(format!("{member} cannot be reached")))
-            }
-            Some((Status::Broken, _)) | None => Err(CallError::NoAnswer(member)),
-        }
+        Ok(Pending {
+            node: self,
+            member: member.to_owned(),
+            line,
+            began,
+            answer,
+            _waits: waits,
+        })
     }
 
     /// Starts to rejoin one of these members, at most once per second.

@@ -264,6 +264,12 @@ impl Kv {
         begun(self, self.view().watch_changes(prefix))
     }
 
+    /// Like [`Kv::watch_changes`] for all keys, but the changes may reach the disk later than the watch.
+    #[doc(hidden)]
+    pub fn watch_for_display(&self) -> Result<Watch, CommandError> {
+        begun(self, self.view().watch_for_display())
+    }
+
     /// Sets a value unconditionally.
     ///
     /// # Errors

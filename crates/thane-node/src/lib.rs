@@ -119,10 +119,10 @@ pub use node::{Coalesce, JoinReport, Node};
 pub use thane_core::{
     AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CommandError, Config, ConfigError,
     Coordinate, Counters, Delegate, Detector, Error, ErrorCode, ErrorKind, Evidence, Freshness,
-    Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring, LastAnswer, LifeState, Measure,
-    Measurement, Measurements, Member, NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, Path,
-    Pattern, PatternError, ProbeFailure, Prune, Relay, Replay, State, Stats, Status, Tags,
-    TcpProbe, Time, USER_EVENT_BYTES_MAX, UserEvent, Versions, Veto,
+    Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring, LastAnswer, LifeState, LineReport,
+    Measure, Measurement, Measurements, Member, NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG,
+    Network, Path, Pattern, PatternError, ProbeFailure, Prune, Relay, Replay, State, Stats, Status,
+    Tags, TcpProbe, Time, USER_EVENT_BYTES_MAX, UserEvent, Versions, Veto,
 };
 
 // These items exist for the agent.

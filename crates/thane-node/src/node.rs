@@ -576,6 +576,11 @@ impl Node {
         self.read(Core::is_unreached).await.unwrap_or_default()
     }
 
+    /// What this node has found out about its line to the other members.
+    pub async fn line_report(&self) -> crate::LineReport {
+        self.read(Core::line_report).await.unwrap_or_default()
+    }
+
     /// The address from which a member joined this node, if the member advertises a different
     /// address and has never responded there. Such a member is usually behind NAT.
     #[doc(hidden)]

@@ -5,31 +5,32 @@
 //! streams share. Outgoing data waits in a bounded per-task queue. When the core closes a stream,
 //! it is unregistered immediately, and its task flushes the remaining data within a time limit and
 //! exits.
+//!
+//! Between members that both support it, a stream is paced: its [`window`] keeps a large message from
+//! filling a slow line.
+
+mod pacer;
+mod pump;
+mod window;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use thane_core::{StreamFailure, StreamId};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::Instant;
 
+use self::pump::{Ends, Write};
+pub(crate) use self::pump::{Framing, StreamEvent, What};
 use crate::error::describe;
 use crate::host::Host;
-use crate::secure::{self, DialError, Greeting, Tls, TlsSocket};
+use crate::secure::{self, DialError, Tls, TlsSocket};
 use crate::sockets::{TcpStream, send_promptly};
 
-/// The size of a stream's read buffer, and its size while the stream keeps filling it.
-const CHUNK_BYTES: usize = 16 * 1024;
-const BULK_CHUNK_BYTES: usize = 64 * 1024;
-/// The interval between reports that a long write is still moving.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of events queued for the driver across all streams. Their chunks total at most 4
 /// MiB.
 const EVENTS_MAX: usize = 64;
@@ -44,33 +45,6 @@ const WRITE_BYTES_MAX: usize = QUEUED_BYTES_MAX / 16;
 const TASKS_MAX: usize = 1024;
 /// Maximum time that a shutdown waits for queued writes.
 const LAST_WRITES_MAX: Duration = Duration::from_millis(50);
-/// How long a closed stream waits for the peer to close too, so that a reset does not overtake the
-/// last bytes.
-const LINGER: Duration = Duration::from_secs(1);
-/// Maximum number of bytes that the peer may still send during that time.
-const LINGER_BYTES_MAX: usize = 64 * 1024;
-
-/// An event, and the stream on which it occurred.
-#[derive(Debug)]
-pub(crate) struct StreamEvent {
-    pub(crate) stream: StreamId,
-    pub(crate) what: What,
-}
-
-/// The kind of a stream event.
-#[derive(Debug)]
-pub(crate) enum What {
-    Connected,
-    /// Replaces `Connected` on a secure stream.
-    Greeted(Box<Greeting>),
-    /// A secure stream has reached a peer that does not speak TLS.
-    NotTls,
-    Data(Bytes),
-    /// A long write is still moving.
-    Progress,
-    Ended,
-    Failed(StreamFailure),
-}
 
 /// Too many streams are open, or too many writes are queued.
 #[derive(Debug)]
@@ -91,9 +65,6 @@ pub(crate) struct Streams {
     flush_max: Duration,
     host: Host,
 }
-
-/// Bytes to write, with their share of the stream's queue.
-type Write = (Bytes, OwnedSemaphorePermit);
 
 #[derive(Debug)]
 struct Handle {
@@ -126,13 +97,14 @@ impl Streams {
         stream: StreamId,
         to: SocketAddr,
         timeout: Duration,
+        framing: Framing,
     ) -> Result<(), Overflow> {
         let host = self.host.clone();
         self.spawn(stream, false, move |ends| async move {
             match tokio::time::timeout(timeout, host.connect(to)).await {
                 Ok(Ok(socket)) => {
                     if ends.report(What::Connected).await {
-                        ends.run(socket).await;
+                        ends.run_dialed(socket, framing).await;
                     }
                 }
                 Ok(Err(error)) => _ = ends.report(What::Failed(connect_failure(&error))).await,
@@ -173,9 +145,14 @@ impl Streams {
                 .unwrap_or_else(|_elapsed| Err(timed_out()))
             {
                 Ok((socket, greeting)) => {
+                    let framing = if greeting.handshake.is_paced {
+                        Framing::Paced
+                    } else {
+                        Framing::Raw
+                    };
                     let (reader, writer) = tokio::io::split(socket);
                     if ends.report(What::Greeted(Box::new(greeting))).await {
-                        ends.run_halves(reader, writer).await;
+                        ends.run(reader, writer, framing).await;
                     }
                 }
                 Err(failed) => _ = ends.report(failed).await,
@@ -195,7 +172,7 @@ impl Streams {
 
     /// Serves a stream that a peer has opened.
     pub(crate) fn accept(&mut self, stream: StreamId, socket: TcpStream) -> Result<(), Overflow> {
-        self.spawn(stream, true, move |ends| ends.run(socket))
+        self.spawn(stream, true, move |ends| ends.run_accepted(socket))
     }
 
     /// Serves a secure stream that a peer has opened, from after its hello.
@@ -203,9 +180,15 @@ impl Streams {
         &mut self,
         stream: StreamId,
         socket: TlsSocket,
+        is_paced: bool,
     ) -> Result<(), Overflow> {
+        let framing = if is_paced {
+            Framing::PacedAfterHello
+        } else {
+            Framing::Raw
+        };
         let (reader, writer) = tokio::io::split(socket);
-        self.spawn(stream, true, move |ends| ends.run_halves(reader, writer))
+        self.spawn(stream, true, move |ends| ends.run(reader, writer, framing))
     }
 
     fn spawn<F>(
@@ -301,166 +284,6 @@ impl Streams {
         self.open.clear();
         self.tasks.shutdown().await;
     }
-}
-
-/// The resources of a stream's task.
-struct Ends {
-    stream: StreamId,
-    events: mpsc::Sender<StreamEvent>,
-    to_write: mpsc::UnboundedReceiver<Write>,
-    closed: oneshot::Receiver<()>,
-    flush_max: Duration,
-}
-
-impl Ends {
-    /// Sends an event to the driver. Returns false if the driver is gone.
-    async fn report(&self, what: What) -> bool {
-        report(&self.events, self.stream, what).await
-    }
-
-    async fn run(self, socket: TcpStream) {
-        send_promptly(&socket);
-        let (reader, writer) = socket.into_split();
-        self.run_halves(reader, writer).await;
-    }
-
-    /// Reads and writes until the core closes the stream or it breaks.
-    async fn run_halves(
-        self,
-        mut reader: impl AsyncRead + Unpin,
-        mut writer: impl AsyncWrite + Unpin,
-    ) {
-        let Self {
-            stream,
-            events,
-            to_write,
-            closed,
-            flush_max,
-        } = self;
-        let progress = Notify::new();
-        let too_late = async {
-            // The sender never sends: it is dropped when the core closes the stream.
-            _ = closed.await;
-            while tokio::time::timeout(flush_max, progress.notified())
-                .await
-                .is_ok()
-            {}
-        };
-        let written = tokio::select! {
-            biased;
-            () = too_late => {
-                tracing::debug!(target: "thane::driver", kind = "flush_timeout", ?stream, "timed out flushing a stream to a peer");
-                return;
-            }
-            written = pump(stream, &events, &mut reader, &mut writer, to_write, &progress) => written,
-        };
-        match written {
-            Ok(()) => linger(reader, writer).await,
-            Err(error) => {
-                _ = report(
-                    &events,
-                    stream,
-                    What::Failed(StreamFailure::Other(describe(&error))),
-                )
-                .await;
-            }
-        }
-    }
-}
-
-async fn report(events: &mpsc::Sender<StreamEvent>, stream: StreamId, what: What) -> bool {
-    events.send(StreamEvent { stream, what }).await.is_ok()
-}
-
-/// Copies bytes in both directions. Succeeds once the core has closed the stream and everything is
-/// written.
-async fn pump(
-    stream: StreamId,
-    events: &mpsc::Sender<StreamEvent>,
-    reader: &mut (impl AsyncRead + Unpin),
-    writer: &mut (impl AsyncWrite + Unpin),
-    mut to_write: mpsc::UnboundedReceiver<Write>,
-    progress: &Notify,
-) -> io::Result<()> {
-    let writing = async {
-        while let Some((bytes, _permit)) = to_write.recv().await {
-            let mut reported = Instant::now();
-            let mut rest = &bytes[..];
-            while !rest.is_empty() {
-                if writer.write_buf(&mut rest).await? == 0 {
-                    return Err(io::ErrorKind::WriteZero.into());
-                }
-                if reported.elapsed() >= PROGRESS_INTERVAL {
-                    reported = Instant::now();
-                    progress.notify_one();
-                    report(events, stream, What::Progress).await;
-                }
-            }
-            // TLS holds back what the socket did not take.
-            writer.flush().await?;
-        }
-        Ok(())
-    };
-    let reading = async {
-        let mut buffer = BytesMut::new();
-        let mut chunk_bytes = CHUNK_BYTES;
-        loop {
-            // Earlier chunks may still use the buffer, so reserving a whole chunk would allocate
-            // for every small message.
-            if buffer.capacity() < chunk_bytes / 4 {
-                buffer.reserve(chunk_bytes);
-            }
-            let what = match (&mut *reader)
-                .take(chunk_bytes as u64)
-                .read_buf(&mut buffer)
-                .await
-            {
-                Ok(0) => What::Ended,
-                Ok(count) => {
-                    chunk_bytes = if count >= CHUNK_BYTES {
-                        BULK_CHUNK_BYTES
-                    } else {
-                        CHUNK_BYTES
-                    };
-                    What::Data(buffer.split().freeze())
-                }
-                // TLS has ended without `close_notify`. Messages are framed, so the core notices a
-                // truncated one.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => What::Ended,
-                Err(error) => return Err(error),
-            };
-            let ended = matches!(what, What::Ended);
-            if !report(events, stream, what).await || ended {
-                return Ok(());
-            }
-        }
-    };
-    // The result travels as the error, which ends the join. Unlike `select!`, a join is fair
-    // without being random.
-    let writing = async { Err::<Infallible, _>(writing.await) };
-    let Err(result) = tokio::try_join!(writing, async { reading.await.map_err(Err) });
-    result
-}
-
-/// Closes this side, and waits briefly for the peer to close. Closing immediately with unread bytes
-/// would reset the connection, and the peer might miss the last bytes.
-async fn linger(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) {
-    let drain = async {
-        if writer.shutdown().await.is_err() {
-            // The peer has closed first.
-            return;
-        }
-        let mut scratch = [0; 1024];
-        let mut left = LINGER_BYTES_MAX;
-        while let Ok(bytes @ 1..) = reader.read(&mut scratch).await {
-            left = left.saturating_sub(bytes);
-            if left == 0 {
-                return;
-            }
-        }
-    };
-    // Either way the socket is closed now.
-    _ = tokio::time::timeout(LINGER, drain).await;
 }
 
 fn timed_out() -> What {

@@ -7,7 +7,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane::calls::{Call, CallError};
+use thane::calls::{Call, CallError, out_of_band_line};
 use thane::consistent::Replica;
 use thane::identity::Role;
 use thane::topics::authority::{Answer, Card, Question, Reply, Request, VoterStatus};
@@ -37,7 +37,7 @@ const LONG_BYTES: usize = 64 << 10;
 pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     fn name(&self) -> String;
 
-    /// Calls a service of a member, which may be this one.
+    /// Calls a service of a member, which may be this one. A slow line extends the timeout.
     fn call(
         &self,
         member: &str,
@@ -222,12 +222,13 @@ impl Member for Node {
         question: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        if question.len() > LONG_BYTES {
-            return self
-                .call_out_of_band(member, service, question, timeout)
-                .await;
-        }
-        Self::call(self, member, service, question, timeout).await
+        let line = if question.len() > LONG_BYTES {
+            out_of_band_line(service)
+        } else {
+            service
+        };
+        self.call_patiently(line, member, service, question, timeout)
+            .await
     }
 
     fn serve(&self, service: u8) -> mpsc::Receiver<IncomingCall> {

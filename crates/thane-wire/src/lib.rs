@@ -14,6 +14,7 @@
 //! | [`gossip`] | memberlist's messages |
 //! | [`packet`] | UDP packet framing, and [`Codec`], which holds the label and keys |
 //! | [`stream`] | TCP streams: push/pull, user messages, pings, error replies |
+//! | [`paced`] | the frames of streams whose receiver acknowledges what it has read |
 //! | [`secure`] | hellos and datagram headers between members with identities |
 //! | [`keyring`] | keys and keyrings for encrypting and decrypting envelopes |
 //! | [`serf`] | Serf's messages, carried as memberlist user messages and push/pull user state |
@@ -48,6 +49,7 @@ pub mod keyring_file;
 mod label;
 pub mod limits;
 pub mod msgpack;
+pub mod paced;
 pub mod packet;
 mod request_error;
 #[cfg(feature = "layers")]

@@ -16,7 +16,7 @@ use crate::wire::{self, Form, Reader, Wire, Writer, wire};
 
 /// The first byte of a TLS handshake, which is not one of Serf's message types.
 pub const TLS_FIRST_BYTE: u8 = 22;
-/// The application protocol that both sides of a TLS handshake must name.
+/// The application protocol of a TLS stream, unless both sides prefer a [paced](crate::paced) one.
 pub const ALPN: &[u8] = b"thane/1";
 /// The label under which a TLS session exports its datagram keys.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-thane-datagram-v1";

@@ -299,6 +299,11 @@ impl StreamDecoder {
         self.stage = Stage::Frame;
     }
 
+    /// Whether a part of the next message has arrived.
+    pub fn has_begun(&self) -> bool {
+        !self.buffer.is_empty()
+    }
+
     /// Advances through as many stages as the buffered bytes allow.
     fn advance(&mut self, codec: &Codec) -> Result<Option<StreamMessage>, StreamError> {
         loop {

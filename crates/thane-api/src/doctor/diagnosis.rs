@@ -18,6 +18,7 @@ wire_form! {
         agent: Agent,
         health: Health,
         settings: Settings,
+        line: Line,
         /// Every counter since startup, by its metric name.
         total: Numbers,
         /// The increase of each counter in the last `window_seconds`, which is an entry too.
@@ -186,6 +187,14 @@ wire_form! {
         probe_timeout_ms: u64,
         tombstone_timeout_seconds: u64,
         label: String,
+    }
+
+    /// The agent's line to the other members.
+    struct Line as Section {
+        /// Whether the agent's own traffic has filled it.
+        is_slow: bool,
+        /// The delay that the traffic of other programs has recently caused.
+        foreign_queue_ms: Option<u64>,
     }
 
     /// The last unusable packet.

@@ -307,6 +307,8 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings.extend(streams(view));
     findings.extend(topics(view));
     findings.extend(super::pressure::members_behind(view));
+    findings.extend(super::pressure::slow_line(view));
+    findings.extend(super::pressure::foreign_queue(view));
     findings.extend(super::pressure::full_budget(view));
     findings.extend(super::pressure::overload(view));
     findings.extend(super::pressure::long_step(view));

@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use thane_term::format::span;
 
-use super::finding::Finding;
+use super::finding::{Finding, Severity};
 use super::view::View;
+
+/// The probe interval by which the `wan` profile is recognized.
+const WAN_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) fn members_behind(view: &View) -> impl Iterator<Item = Finding> {
     let diagnosis = &view.diagnosis;
@@ -18,6 +21,44 @@ pub(super) fn members_behind(view: &View) -> impl Iterator<Item = Finding> {
                       up by itself, and skips only messages beyond the topic's retention.";
         Some(Finding::warning("topic-behind", member, what, remedy))
     })
+}
+
+pub(super) fn slow_line(view: &View) -> Option<Finding> {
+    let what = "has a line that gossip would fill, so one other member sends it all updates";
+    let remedy = "Nothing is lost, but updates can arrive a few seconds later. If this line should be \
+                  fast, check it. Otherwise, a cell of its own would reduce its traffic further.";
+    let note = || Finding::new(Severity::Note, "line-slow", view.name(), what, remedy);
+    view.diagnosis.line.is_slow.then(note)
+}
+
+pub(super) fn foreign_queue(view: &View) -> Option<Finding> {
+    let queue = Duration::from_millis(view.diagnosis.line.foreign_queue_ms?);
+    let probe_interval = Duration::from_millis(view.diagnosis.settings.probe_interval_ms);
+    let what = format!(
+        "has a line on which other programs' traffic has delayed packets by {}",
+        span(queue)
+    );
+    let (severity, remedy) = if probe_interval < WAN_PROBE_INTERVAL {
+        let remedy = "Healthy members can be declared failed during such delays. Set profile = \
+                      \"wan\" on every member, or shorten the line's queue on its router, for \
+                      example with fq_codel.";
+        (Severity::Warning, remedy)
+    } else if queue > probe_interval {
+        let remedy = "This is more than the wan profile allows for. Shorten the line's queue on its \
+                      router, for example with fq_codel, or limit the rate of the other programs.";
+        (Severity::Warning, remedy)
+    } else {
+        let remedy = "The wan profile allows for this, but requests that need the voters are slower. \
+                      A shorter queue on the line's router would help.";
+        (Severity::Note, remedy)
+    };
+    Some(Finding::new(
+        severity,
+        "line-queue",
+        view.name(),
+        what,
+        remedy,
+    ))
 }
 
 pub(super) fn full_budget(view: &View) -> Option<Finding> {

@@ -85,6 +85,25 @@ fn a_healthy_agent_has_no_findings() {
 }
 
 #[test]
+fn a_queue_on_the_line_is_a_warning_unless_the_profile_allows_for_it() {
+    for (queue, probe_interval, severity) in [
+        ("3000", "1000", Severity::Warning),
+        ("3000", "5000", Severity::Note),
+        ("6000", "5000", Severity::Warning),
+    ] {
+        let values = [
+            ("line", "foreign_queue_ms", queue),
+            ("settings", "probe_interval_ms", probe_interval),
+        ];
+        check(&values, &[("line-queue", severity)]);
+    }
+    check(
+        &[("line", "is_slow", "true")],
+        &[("line-slow", Severity::Note)],
+    );
+}
+
+#[test]
 fn overload_and_long_steps_are_reported() {
     check(
         &[("held_clients", "10.0.0.7", "12")],

@@ -48,6 +48,10 @@ pub(crate) struct Fleet {
     pub(crate) joins: BTreeMap<OpId, Vec<Peer>>,
     /// When the latest join in `joins` was requested.
     pub(crate) last_join: Time,
+    /// A digest of the operator records, which subscribed cells compare.
+    pub(crate) records_digest: u64,
+    /// Whether this member has a working subscription at another cell.
+    pub(crate) has_subscription: bool,
     /// The stream that failed last, and why.
     pub(crate) last_fault: Option<(StreamId, StreamFault)>,
 }

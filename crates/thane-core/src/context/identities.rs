@@ -18,6 +18,7 @@ pub(crate) mod transport;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use thane_wire::Error;
 use thane_wire::packet::{Codec, CodecConfig};
@@ -72,6 +73,8 @@ pub(crate) struct Identities {
     pub(crate) is_required: bool,
     /// True until the first upkeep, a minute after the start.
     pub(crate) is_starting: bool,
+    /// When this node's last outbound handshake ended, and how long it took.
+    last_handshake: (Time, Duration),
     pub(crate) crowd: Crowd,
     pub(crate) own: Identity,
     pub(crate) directory: Directory,
@@ -120,6 +123,7 @@ impl Identities {
         Ok(Self {
             is_required,
             is_starting: true,
+            last_handshake: (Time::ZERO, Duration::ZERO),
             crowd: Crowd::default(),
             own,
             directory: Directory::default(),

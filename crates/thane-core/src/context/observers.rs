@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use thane_wire::gossip::{Finding, Message, Report};
-use thane_wire::stream::Role;
 
 use super::Context;
 use crate::api::output::StreamId;
@@ -109,14 +108,7 @@ impl Context {
     }
 
     pub(crate) fn test_port_at(&mut self, member: MemberId, to: std::net::SocketAddr) {
-        self.counters.streams_dialed += 1;
-        let stream = self.add_stream(
-            to,
-            Purpose::PortTest { member },
-            Role::Dialer,
-            self.config.probe_timeout,
-        );
-        self.connect(stream);
+        self.dial_bare(to, Purpose::PortTest { member }, self.config.probe_timeout);
     }
 
     pub(crate) fn end_port_tests(&mut self, member: MemberId) {

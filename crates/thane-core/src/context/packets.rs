@@ -11,6 +11,7 @@ use super::tunnels::is_probe;
 use crate::api::member::State;
 use crate::api::output::Output;
 use crate::gossip::nonces::Sealed;
+use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::util::encoded;
 use crate::util::member_id::MemberId;
@@ -56,6 +57,12 @@ impl Context {
             source_node: &self.table[self.own].name,
         };
         encoded(|out| ping.encode(out))
+    }
+
+    /// Whether both this node and the member understand short pings.
+    pub(crate) fn has_short_pings(&self, id: MemberId) -> bool {
+        self.config.abilities.has(Capabilities::SHORT_PINGS)
+            && self.table[id].abilities.has(Capabilities::SHORT_PINGS)
     }
 
     /// Encodes a request to ping the member `node` at `target` on behalf of this node.

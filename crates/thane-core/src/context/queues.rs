@@ -36,7 +36,15 @@ impl Context {
         checksum: Checksum,
         message: Vec<u8>,
     ) {
-        if self.nothing_to_gossip() || self.fleet.withholds_gossip {
+        let member = |cx: &Self| match receiver {
+            Receiver::Member(id) => Some(id),
+            Receiver::Named(name) => cx.table.find(name),
+            _ => None,
+        };
+        if self.nothing_to_gossip()
+            || self.fleet.withholds_gossip
+            || self.withholds_gossip_from(member(self))
+        {
             return self.send(to, receiver, checksum, &[message]);
         }
         let room = self
@@ -44,6 +52,7 @@ impl Context {
             .saturating_sub(message.len() + PART_BYTES);
         let mut messages = vec![Message::new(None, &message)];
         self.take_gossip(room, &mut messages);
+        self.count_gossip(bytes_of(&messages[1..]));
         self.send(to, receiver, checksum, &parts(&messages));
     }
 

@@ -66,6 +66,7 @@ impl Context {
 
     /// Handles a live member's announcement, which may make it a successor.
     pub(crate) fn enter_gossip_ring(&mut self, id: MemberId) {
+        self.note_line_of(id);
         if !self.is_on_ring(id) {
             self.ring.has_outsiders = true;
         } else if self.distance_to(id) < self.ring.span {
@@ -135,6 +136,9 @@ impl Context {
             return false;
         }
         let mut receivers = self.successors().to_vec();
+        // On slow lines, a chain through the first successors must be enough.
+        let first = receivers.first().copied();
+        receivers.retain(|id| Some(*id) == first || !self.withholds_gossip_from(Some(*id)));
         receivers.retain(|id| !self.spread.knowing.contains(&self.table[*id].reached_at()));
         let mut updates = mem::take(&mut self.ring.pending).into_iter().peekable();
         while let Some(mut packet) = updates.next() {
@@ -149,6 +153,7 @@ impl Context {
             for &id in &receivers {
                 self.send_to_member(id, self.table[id].reached_at(), &parts(&packet));
                 self.measure_sent(&packet);
+                self.count_gossip(bytes_of(&packet));
             }
         }
         self.spread

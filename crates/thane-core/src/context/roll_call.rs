@@ -80,6 +80,8 @@ impl Context {
             && has_layers
             && self.observes()
             && !self.is_in_crowd()
+            // Late acks would look like a partition, and the pings would delay them further.
+            && !self.is_line_delayed()
             && self.now >= self.roll_call.valid_until
         {
             self.call_roll();

@@ -52,6 +52,9 @@ pub(crate) enum Purpose {
     Ping { seq: u32, target: Arc<str> },
     /// The TCP half of a direct check.
     Check { seq: u32, target: Arc<str> },
+    /// Replaces a [`Purpose::Ping`] or a [`Purpose::Check`] that would need TLS. It only shows whether
+    /// the port is open.
+    RefusalTest { seq: u32 },
     /// Notifies a member that this node's name has moved to this node's address.
     HandOver,
     /// A state exchange that begins with a digest (see `digests`). It includes the user events in
@@ -98,6 +101,8 @@ pub(crate) struct Stream {
     pub(crate) connected: bool,
     /// Whether the first message must name this node's log.
     names_log: bool,
+    /// See [`Node::may_pace`](crate::Node::may_pace).
+    pub(crate) may_pace: bool,
     pub(crate) deadline: TimerKey,
     /// The timeout of the current stage, for the error message.
     pub(crate) allowed: Duration,
@@ -107,6 +112,8 @@ pub(crate) struct Stream {
     pub(crate) bytes_received: usize,
     /// When another [`PROGRESS_BYTES`] last arrived.
     pub(crate) progressed_at: Time,
+    /// When a message that takes more than one step, in either direction, last made progress.
+    pub(crate) moved_at: Option<Time>,
     /// The cached message that matches the data received so far, if the sender is a node in the
     /// same process, together with the number of bytes received.
     pub(crate) followed: Option<(Arc<SharedMessage>, usize)>,
@@ -119,6 +126,8 @@ pub(crate) struct Stream {
 pub(crate) struct Conversation {
     /// The layer that owns the conversation, or 0 for the core's state exchange.
     pub(crate) layer: u8,
+    /// The layer that has lent the conversation to `layer`, and that the peer's messages may return to.
+    pub(crate) lender: Option<u8>,
     /// The number of messages received from the peer.
     pub(crate) turns: u32,
     /// Whether the conversation could end now without missing anything.
@@ -185,8 +194,13 @@ impl Context {
         self.counters.streams_dialed += 1;
         let id = self.add_stream(to, purpose, Role::Dialer, allowed);
         let checks_logs = self.checks_logs(to, receiver);
+        let paces = |abilities: Capabilities| abilities.has(Capabilities::PACED_STREAMS);
+        let both_pace = matches!(receiver, Receiver::Member(id) if paces(self.table[id].abilities))
+            && paces(self.config.abilities);
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.names_log = checks_logs && stream.talk.is_some();
+            // Other streams must reach whatever has replaced the member, even a Serf agent.
+            stream.may_pace = both_pace && matches!(stream.purpose, Purpose::Talk { .. });
         }
         self.choose_transport(id, to, receiver);
         if is_deferred {
@@ -242,11 +256,13 @@ impl Context {
         let talk = match &purpose {
             Purpose::Compare { .. } => Some(Conversation {
                 layer: 0,
+                lender: None,
                 turns: 0,
                 is_complete: false,
             }),
             Purpose::Talk { layer, .. } => Some(Conversation {
                 layer: *layer,
+                lender: None,
                 turns: 0,
                 is_complete: true,
             }),
@@ -259,12 +275,14 @@ impl Context {
             decoder,
             connected,
             names_log: false,
+            may_pace: false,
             deadline,
             allowed,
             idle_timeout: Duration::ZERO,
             begun: self.now,
             bytes_received: 0,
             progressed_at: self.now,
+            moved_at: None,
             followed: None,
             talk,
         };
@@ -291,10 +309,32 @@ impl Context {
 
     /// The number of connections opened by checks, including checks that have ended.
     pub(crate) fn check_streams(&self) -> usize {
-        self.streams
-            .values()
-            .filter(|stream| matches!(stream.purpose, Purpose::Check { .. }))
-            .count()
+        let is_check = |stream: &&Stream| {
+            matches!(
+                stream.purpose,
+                Purpose::Check { .. } | Purpose::RefusalTest { .. }
+            )
+        };
+        self.streams.values().filter(is_check).count()
+    }
+
+    /// Opens a connection that carries no data, and so needs no TLS.
+    pub(crate) fn dial_bare(
+        &mut self,
+        to: SocketAddr,
+        purpose: Purpose,
+        allowed: Duration,
+    ) -> StreamId {
+        self.counters.streams_dialed += 1;
+        let stream = self.add_stream(to, purpose, Role::Dialer, allowed);
+        self.connect(stream);
+        stream
+    }
+
+    pub(crate) fn note_movement(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.moved_at = Some(self.now);
+        }
     }
 
     /// Restarts the timeout of a transfer that is making progress. A probe keeps its deadline.

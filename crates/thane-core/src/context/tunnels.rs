@@ -108,6 +108,21 @@ impl Context {
         }
     }
 
+    /// Whether only a ping over TCP is likely to get an ack from this member.
+    pub(crate) fn responds_only_over_tcp(&self, id: MemberId) -> bool {
+        let entry = &self.table[id];
+        let way = entry.answered().map(|answer| answer.way);
+        self.doubts_udp()
+            || entry.abilities.has(Capabilities::NO_UDP)
+            || way == Some(AnswerWay::TcpOnly)
+    }
+
+    /// Whether a ping over TCP would [show](Self::note_tcp_result) that this member needs a tunnel.
+    pub(crate) fn keeps_needing_relays(&self, id: MemberId) -> bool {
+        let answer = self.table[id].answered();
+        answer.is_some_and(|answer| u32::from(answer.relayed_in_a_row) + 1 >= TCP_ONLY_PROBES)
+    }
+
     /// Whether packets for this member must go through a tunnel.
     pub(crate) fn needs_tunnel(&self, id: MemberId) -> bool {
         let entry = &self.table[id];

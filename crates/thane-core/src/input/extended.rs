@@ -28,7 +28,7 @@ pub enum ExtendedInput {
         timeout_ms: u64,
     },
     /// A long write is still moving, so the stream should not time out yet. A driver reports this
-    /// about once a second.
+    /// up to five times a second.
     StreamProgress {
         /// The number in the [`StreamId`](crate::StreamId).
         stream: u64,

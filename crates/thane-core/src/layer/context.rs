@@ -171,7 +171,7 @@ impl LayerContext<'_> {
     }
 
     /// Looks up another live member that runs the same layer.
-    fn listener(&self, name: &str) -> Result<MemberId, Refused> {
+    pub(super) fn listener(&self, name: &str) -> Result<MemberId, Refused> {
         let found = self
             .cx
             .table

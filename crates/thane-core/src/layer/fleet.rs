@@ -63,6 +63,12 @@ impl LayerContext<'_> {
         }
     }
 
+    /// Like [`LayerContext::set_idle_timeout`], but applies immediately.
+    pub(crate) fn keep_open(&mut self, stream: StreamId, idle_timeout: Duration) {
+        self.set_idle_timeout(stream, idle_timeout);
+        self.cx.rearm(stream, idle_timeout);
+    }
+
     /// Why a stream has just ended.
     pub(crate) fn fault_of(&self, stream: StreamId) -> StreamFault {
         let last = self
@@ -94,6 +100,38 @@ impl LayerContext<'_> {
         {
             talk.layer = layer;
         }
+    }
+
+    /// Like [`LayerContext::hand_over`], but the stream comes back once the other layer has
+    /// [finished](LayerContext::finish) on either side.
+    pub(crate) fn lend(&mut self, stream: StreamId, layer: u8) {
+        let talk = self
+            .cx
+            .streams
+            .get_mut(&stream)
+            .and_then(|it| it.talk.as_mut());
+        if let Some(talk) = talk {
+            talk.lender = Some(std::mem::replace(&mut talk.layer, layer));
+        }
+    }
+
+    /// Closes a stream, or returns it to the layer that has lent it.
+    pub(crate) fn finish(&mut self, stream: StreamId) {
+        let talk = self
+            .cx
+            .streams
+            .get_mut(&stream)
+            .and_then(|it| it.talk.as_mut());
+        match talk.and_then(|talk| Some((talk.lender.take()?, talk))) {
+            Some((lender, talk)) => talk.layer = lender,
+            None => self.close(stream),
+        }
+    }
+
+    /// Whether a stream is open, and not with another layer.
+    pub(crate) fn holds(&self, stream: StreamId) -> bool {
+        let stream = self.cx.streams.get(&stream);
+        stream.is_some_and(|stream| stream.is_conversation_of(self.number))
     }
 
     /// Asks the node to join these members, skipping any that it is already trying to join.

@@ -1,7 +1,5 @@
 //! The part of the [`LayerContext`] that only the built-in layers can use.
 
-use std::sync::Arc;
-
 use thane_wire::Keyring;
 
 use super::registry::has_layer;
@@ -136,28 +134,18 @@ impl LayerContext<'_> {
         self.config().abilities.has(capability) && theirs.is_some_and(|it| it.has(capability))
     }
 
-    /// Like [`LayerContext::choose`], but only among reachable members with a capability.
-    pub(crate) fn choose_capable(
-        &mut self,
-        count: usize,
-        capability: Capabilities,
-    ) -> Vec<Arc<str>> {
-        let is_listener = self.is_reachable_listener();
-        let is_capable =
-            |id, entry: &Entry| entry.abilities.has(capability) && is_listener(id, entry);
-        let chosen = self.cx.choose_with_keys(count, is_capable);
-        chosen
-            .into_iter()
-            .map(|id| self.cx.table[id].name.clone())
-            .collect()
-    }
-
     /// This layer's streams whose messages take long to arrive. Links are not included.
     pub(crate) fn slow_streams(&self) -> impl Iterator<Item = StreamId> {
         let streams = self.cx.streams.iter();
         streams
             .filter(|(_, stream)| stream.is_conversation_of(self.number) && stream.is_slow())
             .map(|(id, _)| *id)
+    }
+
+    /// Whether this member is one of the voters.
+    pub(crate) fn is_voter(&self) -> bool {
+        let log = self.layers.raft_log();
+        log.is_some_and(|log| log.has_voter(&self.cx.config.name))
     }
 
     /// Whether the driver has seed names.

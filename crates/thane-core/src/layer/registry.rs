@@ -202,6 +202,12 @@ impl Layers {
         self.call(cx, number, |layer, cx| layer.on_stream(cx, stream, what));
     }
 
+    pub(crate) fn tell_stopping(&mut self, cx: &mut Context) {
+        for number in self.numbers() {
+            self.call(cx, number, Layer::stopping);
+        }
+    }
+
     /// Runs at the end of every input, and notifies the layers of changes to membership and to the
     /// search for the cluster.
     pub(crate) fn tell_changes(&mut self, cx: &mut Context) {

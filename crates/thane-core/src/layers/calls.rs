@@ -9,6 +9,7 @@
 
 mod callers;
 mod inbound;
+mod patience;
 mod reconnect;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use thane_wire::wire::{self, Byte, Last, wire};
 use thane_wire::{CollectExt, DecodeError};
 
 use self::inbound::Inbound;
+pub use self::patience::Patience;
 pub use self::reconnect::Reconnect;
 use self::reconnect::{Attempts, InternalCommand};
 use crate::api::notice::Level;
@@ -139,8 +141,8 @@ pub struct Calls {
     to_voters: BTreeMap<StreamId, VoterLine>,
     /// Lines without a call since the last check.
     quiet: BTreeSet<StreamId>,
-    /// Lines whose last keep-alive ping has had no response.
-    silent: BTreeSet<StreamId>,
+    /// Lines whose last keep-alive ping has had no response, and when it was sent.
+    silent: BTreeMap<StreamId, Time>,
     looks: bool,
     reconnects: Attempts,
 }
@@ -150,6 +152,8 @@ struct VoterLine {
     called: Time,
     /// When the line was opened, or last had a response.
     heard: Time,
+    /// The oldest unanswered call that shows the line's delay, and when it was sent.
+    timed: Option<(u64, Time)>,
 }
 
 /// The former name of [`Notification`].
@@ -250,6 +254,10 @@ impl Calls {
                     self.quiet.remove(stream);
                     if let Some(line) = self.to_voters.get_mut(stream) {
                         line.called = cx.now();
+                        // The other lines carry polls, which voters hold, and large requests.
+                        if key.1 == service {
+                            line.timed.get_or_insert((id, cx.now()));
+                        }
                     }
                     self.waiting.entry(*stream).or_default().insert(id);
                     return Ok(());
@@ -271,6 +279,7 @@ impl Calls {
             let line = VoterLine {
                 called: cx.now(),
                 heard: cx.now(),
+                timed: None,
             };
             self.to_voters.insert(stream, line);
         }
@@ -355,6 +364,7 @@ impl Calls {
     fn over(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, status: Status) {
         self.inbound.remove(stream);
         self.to_voters.remove(&stream);
+        self.silent.remove(&stream);
         self.lines.retain(|_, open| *open != stream);
         for id in self.waiting.remove(&stream).unwrap_or_default() {
             cx.tell_owned(wire::encode(&Notification::Ended {
@@ -465,13 +475,20 @@ impl Layer for Calls {
         }
         // After a partition heals, TCP backoff may stall the stream for as long as the partition
         // lasted. Later calls therefore use a new stream, and the old stream times out.
-        let silent = std::mem::take(&mut self.silent);
-        self.lines.retain(|_, stream| !silent.contains(stream));
+        self.lines.retain(|(member, _), stream| {
+            let Some(pinged) = self.silent.get(stream) else {
+                return true;
+            };
+            let patience = Patience::on(cx.cx, cx.now(), member, Some(*stream));
+            let waited = cx.now().since(*pinged);
+            !patience.remaining(waited, KEEP_ALIVE_INTERVAL).is_zero()
+        });
         // If the peer is alive and merely slow, its response to the ping keeps the stream open.
         let ping = ping(&cx.own_name());
         for stream in self.lines.values().copied() {
-            if self.needs_ping(cx, stream) && cx.answer(stream, &ping).is_ok() {
-                self.silent.insert(stream);
+            let is_due = !self.silent.contains_key(&stream) && self.needs_ping(cx, stream);
+            if is_due && cx.answer(stream, &ping).is_ok() {
+                self.silent.insert(stream, cx.now());
             }
         }
         self.quiet = self.lines.values().copied().collect_set();
@@ -542,6 +559,9 @@ impl Layer for Calls {
                 self.silent.remove(&stream);
                 if let Some(line) = self.to_voters.get_mut(&stream) {
                     line.heard = cx.now();
+                    if let Some((_, sent)) = line.timed.take_if(|(timed, _)| *timed == id) {
+                        cx.cx.note_response_time(cx.now().since(sent));
+                    }
                 }
                 if status == Status::Answered {
                     self.reconnects

@@ -10,6 +10,7 @@
 //! | `root_watch` | frequent contact with the cells that have no seed in another cell |
 //! | `closing` | removing the cell from the directory when its last member leaves |
 //! | `federation` | anti-entropy of the shared store between cells |
+//! | `subscriptions`, `subscribers` | lasting streams that replace it for cells on metered lines |
 //! | `outbound`, `inbound` | calls to and from other cells, executed at most once |
 //! | `link`, `quota` | the lasting streams that carry those calls, and their limits |
 //! | `mass_failure` | catching up on user events after much of a cell has failed |
@@ -30,6 +31,8 @@ mod quota;
 mod readiness;
 mod root_watch;
 mod roster;
+mod subscribers;
+mod subscriptions;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -52,6 +55,9 @@ use self::outbound::{Caller, Delivery, Outbound};
 use self::placement::Placement;
 use self::readiness::Readiness;
 use self::root_watch::RootWatch;
+use self::subscribers::Subscribers;
+pub(crate) use self::subscriptions::RecordsDuty;
+use self::subscriptions::Subscriptions;
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Layer, LayerContext, Talk};
@@ -83,6 +89,8 @@ mod timer {
     pub(super) const MASS_FAILURE: u64 = 4;
     pub(super) const ROOT_WATCH: u64 = 10;
     pub(super) const CLOSING: u64 = 11;
+    pub(super) const SUBSCRIPTIONS: u64 = 12;
+    pub(super) const SUBSCRIBERS: u64 = 13;
     pub(super) const FLUSH: u64 = 20;
 }
 
@@ -112,6 +120,8 @@ pub(crate) struct Cells {
     root_watch: RootWatch,
     closing: Closing,
     federation: Federation,
+    subscriptions: Subscriptions,
+    subscribers: Subscribers,
     outbound: Outbound,
     inbound: Inbound,
     /// The links that may have something to send.
@@ -128,6 +138,8 @@ impl Cells {
             root_watch: RootWatch::default(),
             closing: Closing::default(),
             federation: Federation::default(),
+            subscriptions: Subscriptions::default(),
+            subscribers: Subscribers::default(),
             outbound: Outbound::default(),
             inbound: Inbound::default(),
             unsent: Rotation::default(),
@@ -136,7 +148,9 @@ impl Cells {
     }
 
     fn streams(&self) -> usize {
-        self.outbound.streams() + self.inbound.streams() + self.federation.streams()
+        let calls = self.outbound.streams() + self.inbound.streams();
+        let subscriptions = self.subscriptions.streams() + self.subscribers.streams();
+        calls + subscriptions + self.federation.streams()
     }
 
     fn links(&self) -> Links {
@@ -176,6 +190,15 @@ fn store<R: Default>(
     ran.flatten().unwrap_or_default()
 }
 
+/// Returns this member's part in reconciling the operator records with other cells.
+pub(crate) fn records_duty(cx: &mut LayerContext<'_>) -> RecordsDuty {
+    let duty = cx.call(NUMBER, |layer, cx| {
+        let cells: &mut Cells = (layer as &mut dyn Any).downcast_mut()?;
+        Some(cells.records_duty(cx))
+    });
+    duty.flatten().unwrap_or(RecordsDuty::Shared)
+}
+
 fn directory(cx: &mut LayerContext<'_>) -> Directory {
     Directory::new(store(cx, |kv, _| kv.view()))
 }
@@ -207,6 +230,8 @@ impl Layer for Cells {
             timer::ROOT_WATCH => self.visit_roots(cx),
             timer::CLOSING => self.close_cell(cx),
             timer::FEDERATE => self.federate(cx),
+            timer::SUBSCRIPTIONS => self.tend_subscriptions(cx),
+            timer::SUBSCRIBERS => self.notify_subscribers(cx),
             timer::CALLS => self.calls_due(cx),
             timer::FLUSH => {}
             timer::KEEP_ALIVE => self.keep_alive(cx),
@@ -283,6 +308,8 @@ impl Layer for Cells {
             self.contact_replied(cx, stream, message);
         } else if self.federation.owns(stream) {
             self.peer_replied(cx, stream, message);
+        } else if self.subscriptions.owns(stream) {
+            self.source_replied(cx, stream, message);
         } else {
             self.serve(cx, stream, message);
         }

@@ -89,6 +89,7 @@ mod timer {
     pub(super) const EXPIRY: u64 = crate::layers::replication::timer::OWN;
     pub(super) const IDENTITY: u64 = EXPIRY + 1;
     pub(super) const FRESHNESS: u64 = EXPIRY + 2;
+    pub(super) const DEFERRAL: u64 = EXPIRY + 3;
 }
 
 /// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
@@ -234,6 +235,7 @@ impl Layer for Kv {
         self.with(cx, |replica, cx, contents| match timer {
             timer::ROUND => replica.round(cx),
             timer::DISK => replica.persistence.journal.retry(),
+            timer::DEFERRAL => replica.persistence.stop_deferring(),
             timer::IDENTITY => replica.request_fingerprints(cx, contents),
             timer::FRESHNESS => replica.freshness_round(cx, contents),
             timer::EXPIRY => {
@@ -270,6 +272,10 @@ impl Layer for Kv {
             .member_changed(cx, self.replica.judged(), event);
         self.view
             .publish(&mut self.view.change(), self.replica.judge.verdict());
+    }
+
+    fn stopping(&mut self, cx: &mut LayerContext<'_>) {
+        self.with(cx, |replica, _, _| replica.persistence.stop_deferring());
     }
 
     fn search_changed(&mut self, cx: &mut LayerContext<'_>) {

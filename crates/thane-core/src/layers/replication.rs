@@ -9,6 +9,7 @@ mod comparisons;
 mod freshness;
 mod journal;
 mod message;
+mod outbox;
 mod rumors;
 mod schedule;
 

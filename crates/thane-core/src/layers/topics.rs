@@ -375,18 +375,17 @@ impl Topics {
 fn send_parts(cx: &mut LayerContext<'_>, to: &str, parts: &[Part]) {
     let mut packet = Packet::bundle(&cx.own_name());
     let header = packet.len();
-    // The member may be gone, or this input may have used up its packets. A peer that needs the
-    // response retries.
+    // If a packet is dropped, a peer that needs the response retries.
     for part in parts {
         let end = packet.len();
         wire::write_part(part, &mut packet);
         if packet.len() > cx.room() && end > header {
-            _ = cx.send(to, &packet[..end]);
+            cx.send_if_room(to, &packet[..end]);
             packet.drain(header..end);
         }
     }
     if packet.len() > header {
-        _ = cx.send(to, &packet);
+        cx.send_if_room(to, &packet);
     }
 }
 

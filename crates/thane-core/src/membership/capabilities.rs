@@ -64,6 +64,15 @@ impl Capabilities {
     /// Checks the [log](crate::cluster_log) of the data that it receives. The same release introduced
     /// this, for members with topics.
     pub const CHECKS_LOGS: Self = Self(Self::FEEDS.0 | Self::layer(16).0);
+    /// Spares the members that announce [`Self::SLOW_LINE`], and sends them updates on behalf of all
+    /// others.
+    pub const SPONSORS: Self = Self(1 << 14);
+    /// Has a line that ordinary gossip would fill. The node sets and withdraws this capability
+    /// automatically.
+    pub const SLOW_LINE: Self = Self(1 << 15);
+    /// Accepts [paced](thane_wire::paced) streams without TLS. The driver implements them, so only the
+    /// driver may announce this. No built-in layer has this number.
+    pub const PACED_STREAMS: Self = Self::layer(31);
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(
         Self::SHORT_PINGS.0
@@ -73,7 +82,8 @@ impl Capabilities {
             | Self::RECONNECT_GUARD.0
             | Self::OBSERVERS.0
             | Self::TUNNELS.0
-            | Self::FEEDS.0,
+            | Self::FEEDS.0
+            | Self::SPONSORS.0,
     );
 
     /// Returns the capability of running a layer. The layer's number is its bit; layers use bits 16

@@ -7,6 +7,7 @@
 //! | `refutation` | this node's own announcements and refutations |
 //! | `reminders` | telling members directly that they are accused |
 //! | `probe` | scheduling probes and acting on their results |
+//! | `tls_budget` | limiting the probes that need a handshake |
 //! | `pings` | acknowledging pings, and relaying them for other members |
 //! | `reach` | withholding accusations until another member has reached this node |
 //! | `check` | direct checks of members that are accused or refuse connections |
@@ -32,6 +33,7 @@ pub(super) mod reminders;
 pub(super) mod routes;
 pub(super) mod steady;
 mod suspects;
+mod tls_budget;
 pub(super) mod verification;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -242,7 +242,10 @@ impl Node {
     }
 
     pub(super) fn ack_arrived(&mut self, ack: &Ack<'_>) {
-        if self.detector.relay_acked(&mut self.cx, ack.seq) || self.cx.roll_call_acked(ack.seq) {
+        if self.detector.relay_acked(&mut self.cx, ack.seq)
+            || self.cx.roll_call_acked(ack.seq)
+            || self.cx.line_test_acked(ack.seq)
+        {
             return;
         }
         if self.detector.holder_acked(&mut self.cx, ack.seq) {

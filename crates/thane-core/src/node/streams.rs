@@ -46,6 +46,8 @@ impl Node {
             return;
         }
         let purpose = stream.purpose.clone();
+        let begun = stream.begun;
+        self.cx.note_connected(id, begun);
         let is_probe = matches!(
             purpose,
             Purpose::Ping { .. } | Purpose::Check { .. } | Purpose::PortTest { .. }
@@ -97,6 +99,10 @@ impl Node {
             Purpose::PortTest { member } => {
                 return self.detector.port_is_open(&mut self.cx, id, *member);
             }
+            Purpose::RefusalTest { seq } => {
+                self.cx.drop_stream(id);
+                return self.detector.probed_port_is_open(&mut self.cx, *seq);
+            }
             Purpose::Tunnel { target } => return self.cx.tunnel_connected(id, target),
             Purpose::Inbound | Purpose::Idle => return,
         };
@@ -115,6 +121,12 @@ impl Node {
         let bytes = self.sealed_state(role, join, drawn);
         self.anti_entropy.local_state_bytes = bytes.len();
         self.cx.write_sealed(id, bytes);
+    }
+
+    /// Whether a stream without TLS that the driver is asked to dial may be
+    /// [paced](thane_wire::paced), because both sides announce [`PACED_STREAMS`](crate::Capabilities::PACED_STREAMS).
+    pub fn may_pace(&self, stream: StreamId) -> bool {
+        self.cx.streams.get(&stream).is_some_and(|it| it.may_pace)
     }
 
     // ---- inbound ----
@@ -208,7 +220,16 @@ impl Node {
             pushed = decoder.push(codec, &[]);
         }
         match pushed {
-            Ok(None) => {}
+            Ok(None) => {
+                if self
+                    .cx
+                    .streams
+                    .get(&id)
+                    .is_some_and(|it| it.decoder.has_begun())
+                {
+                    self.cx.note_movement(id);
+                }
+            }
             Ok(Some(message)) if self.becomes_idle(id, &message) => {}
             Ok(Some(message)) => {
                 if let Some(stream) = self.cx.take_stream(id) {

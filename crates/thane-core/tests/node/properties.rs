@@ -433,7 +433,7 @@ proptest! {
         encrypted in any::<bool>(),
         seed in any::<u64>(),
     ) {
-        let mut runs = [Run::new(config(encrypted), seed), Run::new(config(encrypted), seed)];
+        let mut runs = [(); 2].map(|()| Box::new(Run::new(config(encrypted), seed)));
         for run in &mut runs {
             for step in &steps {
                 run.step(step);

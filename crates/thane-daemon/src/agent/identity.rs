@@ -69,7 +69,8 @@ impl IdentitySettings {
                 });
             }
             None if config.text(DATA_DIR).is_some() => {
-                "remove disable_topics, which turns data_dir off"
+                "remove disable_topics, which turns off data_dir and the check that keeps this \
+                 member out of a copy of its cluster"
             }
             None => "set data_dir",
         };

@@ -338,7 +338,7 @@ impl Recorder {
 async fn record_keys(node: Node, log: Arc<ChangeLog>) {
     loop {
         // Use a new watch each time, so that changes do not queue up while we sleep.
-        let Ok(mut watch) = node.kv().watch_changes("") else {
+        let Ok(mut watch) = node.kv().watch_for_display() else {
             return;
         };
         let (key, action) = match watch.next_event().await {

@@ -105,18 +105,19 @@ impl Access {
     pub(super) async fn reconcile_with_fleet(&self, lot: u32) {
         let cells = self.node.cells();
         let is_other = |listing: &Listing| cells.own().is_some_and(|own| own.name != listing.name);
-        let others: Vec<_> = cells
-            .list()
-            .into_iter()
-            .filter(|cell| is_other(cell) && !cell.is_silent())
-            .collect();
-        let first = lot as usize % others.len().max(1);
-        for cell in others
-            .iter()
-            .cycle()
-            .skip(first)
-            .take(others.len().min(ATTEMPTS_MAX))
-        {
+        // A subscriber notices a difference by itself, and each session would cost it a handshake.
+        let is_loaded = self.replica.view.freshness(self.node.now()).is_loaded();
+        let is_spared = |cell: &Listing| is_loaded && cell.summary.is_subscriber;
+        let (others, own): (Vec<_>, Vec<_>) = cells.list().into_iter().partition(is_other);
+        let others = others.into_iter().filter(|cell| !cell.is_silent());
+        let (spared, others): (Vec<_>, Vec<_>) = others.partition(is_spared);
+        // A subscriber turns to its peers if the other cells are down.
+        let fallbacks = if own.iter().any(is_spared) {
+            &spared[..]
+        } else {
+            &[]
+        };
+        for cell in in_turn(&others, lot).chain(in_turn(fallbacks, lot)) {
             match self
                 .node
                 .within(SESSION_MAX, self.reconcile_with(&cell.name))
@@ -158,4 +159,11 @@ impl Access {
         }
         Ok(session)
     }
+}
+
+/// Returns the cells to try, beginning with the one that `lot` selects.
+fn in_turn(cells: &[Listing], lot: u32) -> impl Iterator<Item = &Listing> {
+    let first = lot as usize % cells.len().max(1);
+    let following = cells.iter().cycle().skip(first);
+    following.take(cells.len().min(ATTEMPTS_MAX))
 }

@@ -172,6 +172,9 @@ impl BuiltIn {
         }
         config.kv = self.kv;
         config.services = self.services;
+        if config.topics || config.kv || config.services || self.calls {
+            config.abilities = config.abilities | Capabilities::PACED_STREAMS;
+        }
         config.cell = self
             .assign_cell(&config.name)
             .map_err(|wrong| StartError::Config(vec![wrong]))?;

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{ConsistentError, ConsistentKv, Lane, Link, Replica, View};
-use crate::calls::CallError;
+use crate::calls::{CallError, Patience, out_of_band_line};
 use crate::driver::Registry;
 use crate::driver::events::Marks;
 use crate::node::{Inner, Node};
@@ -21,7 +21,7 @@ use crate::sync::{read_lock, write_lock};
 use crate::topics::authority::service;
 
 /// Longer than any of the view's timeouts, because the view cancels its own calls.
-const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The consistent keys of one node.
 #[derive(Debug)]
@@ -213,9 +213,18 @@ impl Node {
             self.track_highest_revision(move || replica.highest_revision());
             let link = NodeLink(Arc::downgrade(&self.inner), self.inner.hub.marks());
             self.inner.runtime.spawn(view.clone().run(link));
+            self.inner
+                .runtime
+                .spawn(self.clone().adapt_to_profile(view.clone()));
             self.feature::<Replicas>().has_view.send_replace(true);
             view
         })
+    }
+
+    async fn adapt_to_profile(self, view: View) {
+        if self.read(|core| core.config().is_wide_area()).await == Some(true) {
+            view.follower().spare_line();
+        }
     }
 
     /// Whether this node has a full replica that is loaded.
@@ -257,6 +266,13 @@ impl Node {
     }
 }
 
+const fn line_of(lane: Lane) -> u8 {
+    match lane {
+        Lane::Poll => out_of_band_line(service(0)),
+        Lane::Confirm | Lane::Trial => service(0),
+    }
+}
+
 /// A weak reference, so that the view does not keep a dropped node running.
 struct NodeLink(Weak<Inner>, watch::Receiver<Marks>);
 
@@ -276,14 +292,14 @@ impl Link for NodeLink {
     async fn call(&self, lane: Lane, voter: String, request: Bytes) -> Result<Bytes, CallError> {
         let node = Node::upgrade(&self.0)
             .ok_or_else(|| CallError::NotSent(CommandError::Stopped.to_string()))?;
-        match lane {
-            Lane::Poll => {
-                node.call_out_of_band(&voter, service(0), request, CALL_TIMEOUT)
-                    .await
-            }
-            Lane::Confirm | Lane::Trial => {
-                node.call(&voter, service(0), request, CALL_TIMEOUT).await
-            }
+        node.call_on(line_of(lane), &voter, service(0), request, CALL_TIMEOUT)
+            .await
+    }
+
+    async fn patience(&self, lane: Lane, voter: &str) -> Patience {
+        match Node::upgrade(&self.0) {
+            Some(node) => node.patience(voter, line_of(lane)).await,
+            None => Patience::default(),
         }
     }
 

@@ -18,7 +18,9 @@
 //! A third request may [try](balance) a voter that this member prefers.
 
 mod balance;
+mod deadlines;
 mod download;
+mod failures;
 mod holding;
 #[cfg(test)]
 mod tests;
@@ -33,11 +35,13 @@ use thane_wire::legacy_errors::voter_refusal;
 use tokio::time::Instant;
 
 use self::balance::Balance;
+use self::deadlines::POLL_TIMEOUT;
 use self::download::{Download, Progress};
+use self::failures::{Failures, PAUSE};
 use self::holding::Holding;
-use super::partial::{Excerpt, Subscriptions};
+use super::Replica;
+use super::partial::Excerpt;
 use super::replica::WeakReplica;
-use super::{REPLICA_TIMEOUT, Replica};
 use crate::Backoff;
 use crate::calls::CallError;
 use crate::driver::events::Marks;
@@ -45,6 +49,8 @@ use crate::topics::authority::{Answer, Assurance, Decided, Hints, KEYS_TOPIC, Qu
 
 /// Maximum time that a voter holds a poll. The empty response renews the replica's freshness.
 const POLL_WAIT: Duration = Duration::from_millis(1500);
+/// The same on metered lines. It is the longest wait that voters accept.
+const METERED_POLL_WAIT: Duration = Duration::from_secs(2);
 /// The pause between polls while nothing on this member is waiting for changes. Each poll then
 /// returns several commands, which saves the member and its voter most of the work.
 const POLL_GAP: Duration = Duration::from_millis(5);
@@ -57,30 +63,11 @@ const PACED_BYTES_MAX: usize = 32 << 10;
 const ACTIVE_FOR: Duration = Duration::from_millis(100);
 /// How late a poll may be before a confirmation checks the voter.
 const POLL_GRACE: Duration = Duration::from_millis(300);
-/// How late a poll may be before it times out, even if the voter is healthy. It doubles with each
-/// timeout, so that a slow link still makes progress.
-const POLL_TIMEOUT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(16));
-/// The timeout for one part of a snapshot.
-const PART_TIMEOUT: Duration = Duration::from_secs(10);
-/// The confirmation timeouts: initially, and after every voter has failed.
-const CONFIRM_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
-/// The replica age at which the follower requests a confirmation, because polls have not provided
-/// one.
-const CONFIRM_AFTER: Duration = Duration::from_millis(2500);
+/// How far the replica's age may exceed the wait of a poll before the follower requests a confirmation.
+const CONFIRM_MARGIN: Duration = Duration::from_secs(1);
 /// The age at which the replica becomes stale. An election or a switch to another voter takes less
 /// time.
 const STALE_AFTER: Duration = Duration::from_secs(5);
-/// Maximum time that a read waits once the replica is stale and every voter has failed. Trying each
-/// unresponsive voter would take too long: `consul lock` retries three times before it stops its
-/// job, and all of that must fit within the lock delay.
-const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The backoff after every voter has failed. It doubles with each round, with at most two doublings
-/// while reads are waiting and at most four otherwise.
-const PAUSE: Duration = Duration::from_millis(30);
-const PAUSE_DOUBLINGS_MAX: [u32; 2] = [2, 4];
-/// After this many rounds, a member without requests sends confirmations no more often
-/// than it would poll a healthy voter.
-const OUTAGE_ROUNDS: u32 = 8;
 /// Minimum time between two attempts to return to the local voter. If that voter cannot reach the
 /// leader, each attempt stalls this member's writes.
 const LOCAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(600));
@@ -111,6 +98,8 @@ pub(super) enum Action {
     },
     /// Pass the current voters to [`Follower::set_voters`].
     FetchVoters,
+    /// Pass the state of the connections to this voter to [`Follower::extend`].
+    Examine(String),
     /// Rejoin these voters. After a restart they may not know this member, and gossip would take
     /// half a minute to retry.
     Reconnect(Vec<String>),
@@ -137,26 +126,16 @@ struct Poll {
     is_probed: bool,
     /// The revision of the replica when the poll was sent.
     after: u64,
+    /// How much later than usual the poll times out, because the line is slow.
+    extension: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Confirmation {
     ticket: u64,
     sent: Instant,
-}
-
-/// Consecutive failures. A round is one failure per voter.
-#[derive(Debug, Default)]
-struct Failures {
-    rounds: u32,
-    in_round: usize,
-    /// The ticket of this round's first confirmation. When the round ends, reads up to this ticket
-    /// have been tried at every voter.
-    first_ticket: Option<u64>,
-    has_unreachable: bool,
-    /// Whether a voter has responded in this round. Its error is more informative than another
-    /// voter's timeout.
-    has_response: bool,
+    /// See [`Poll::extension`].
+    extension: Duration,
 }
 
 #[derive(Debug)]
@@ -166,6 +145,7 @@ pub(super) struct Follower {
     started: Instant,
     replica: Replica,
     holding: Holding,
+    poll_wait: Duration,
     /// When a partial replica last stopped being idle.
     woken: Instant,
     /// Until when a stale read waits for the replica to load.
@@ -235,6 +215,7 @@ impl Follower {
                 Holding::Full
             },
             replica,
+            poll_wait: POLL_WAIT,
             stale_until: None,
             local: WeakReplica::default(),
             displaced: tokio::sync::watch::Sender::default(),
@@ -581,7 +562,10 @@ impl Follower {
                 let progress = Download::add(
                     self.download.take(),
                     (revision, offset, size),
-                    &part,
+                    (
+                        &part,
+                        self.poll.map_or(Duration::ZERO, |poll| now - poll.due),
+                    ),
                     assurance.as_ref(),
                 );
                 match progress.and_then(|progress| self.advance(progress, now)) {
@@ -643,6 +627,16 @@ impl Follower {
         }
     }
 
+    /// Polls a little less often, which saves a quarter of an idle watch's traffic.
+    pub(super) fn spare_line(&mut self) {
+        self.poll_wait = METERED_POLL_WAIT;
+    }
+
+    /// The replica's age at which polls have failed to provide a confirmation.
+    fn confirm_after(&self) -> Duration {
+        self.poll_wait + CONFIRM_MARGIN
+    }
+
     fn hints(&self) -> Hints {
         let replica = Some(self.replica.read(ConsistentStore::position));
         Hints {
@@ -658,11 +652,12 @@ impl Follower {
     fn start_poll(&mut self, now: Instant) -> Bytes {
         let mut hints = self.hints();
         hints.accepts_stale = self.wants_stale(now);
+        hints.part_bytes = self.download.as_ref().and_then(|it| it.part_bytes);
         let mut position = self.replica.read(ConsistentStore::position);
         let mut is_due = self.download.is_some()
             || position.revision < self.wanted_revision
             || hints.accepts_stale;
-        let mut wait = POLL_WAIT;
+        let mut wait = self.poll_wait;
         if let Holding::Partial(subscriptions) = &mut self.holding {
             let mut wanted = subscriptions.request(now);
             wanted.reader = thane_wire::gossip::digest(self.name.as_bytes()) >> 32;
@@ -675,11 +670,12 @@ impl Follower {
             }
         }
         self.poll = Some(Poll {
-            due: if is_due { now } else { now + POLL_WAIT },
+            due: if is_due { now } else { now + self.poll_wait },
             is_held: !is_due,
             accepts_stale: hints.accepts_stale,
             is_probed: false,
             after: position.revision,
+            extension: Duration::ZERO,
         });
         let follow = || Question::Follow {
             position,
@@ -791,7 +787,7 @@ impl Follower {
         let is_poll_late = self
             .poll
             .is_some_and(|poll| !poll.is_probed && now >= poll.due + POLL_GRACE);
-        let is_old = self.age(now).is_none_or(|age| age >= CONFIRM_AFTER);
+        let is_old = self.age(now).is_none_or(|age| age >= self.confirm_after());
         // A failed confirmation would cancel the poll.
         let is_poll_stale = self.poll.is_some_and(|poll| poll.accepts_stale);
         self.can_confirm()
@@ -808,6 +804,7 @@ impl Follower {
         self.confirming = Some(Confirmation {
             ticket: self.issued,
             sent: now,
+            extension: Duration::ZERO,
         });
         self.confirmation_request()
     }
@@ -850,158 +847,6 @@ impl Follower {
     fn restart_waiting(&mut self, now: Instant) {
         let ended = self.tickets.confirmed.max(self.tickets.failed);
         self.waiting_since = (self.requested > ended).then_some(now);
-    }
-
-    fn poll_deadline(&self) -> Option<Instant> {
-        let timeout = if self.download.is_some() {
-            PART_TIMEOUT
-        } else {
-            self.poll_timeout.delay()
-        };
-        self.poll.map(|poll| poll.due + timeout)
-    }
-
-    fn confirm_deadline(&self) -> Option<Instant> {
-        self.confirming.map(|confirmation| {
-            confirmation.sent + CONFIRM_TIMEOUTS[usize::from(self.failures.rounds > 0)]
-        })
-    }
-
-    fn read_deadline(&self, now: Instant) -> Option<Instant> {
-        let is_outage =
-            self.failures.rounds > 0 && matches!(self.freshness(now), Freshness::Stale { .. });
-        self.waiting_since.map(|since| {
-            since
-                + if is_outage {
-                    OUTAGE_READ_TIMEOUT
-                } else {
-                    REPLICA_TIMEOUT
-                }
-        })
-    }
-
-    fn is_resting(&self) -> bool {
-        self.failures.rounds >= OUTAGE_ROUNDS && self.only_confirms()
-    }
-
-    /// Whether polls are suspended. Each failure cancels the poll, which costs a new connection.
-    fn only_confirms(&self) -> bool {
-        self.failures.rounds > 0
-            && self.waiting_since.is_none()
-            && self.stuck_since.is_none()
-            && self.download.is_none()
-    }
-
-    /// Ends the long pauses of an outage, because a request is waiting for the replica to load.
-    pub(super) fn hurry(&mut self) {
-        self.failures.rounds = self.failures.rounds.min(1);
-    }
-
-    fn paused_until(&self) -> Option<Instant> {
-        if self.is_resting() {
-            return self.paused_since.map(|since| since + POLL_WAIT);
-        }
-        let doublings_max = if self.waiting_since.is_some() {
-            PAUSE_DOUBLINGS_MAX[0]
-        } else {
-            PAUSE_DOUBLINGS_MAX[1]
-        };
-        self.paused_since.map(|since| {
-            since + PAUSE * (1 << self.failures.rounds.saturating_sub(1).min(doublings_max))
-        })
-    }
-
-    fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let deadlines = [
-            self.next_poll,
-            self.balance.deadline(),
-            self.subscriptions().and_then(Subscriptions::deadline),
-            self.poll_deadline(),
-            self.confirm_deadline(),
-            self.poll.map(|poll| poll.due + POLL_GRACE),
-            self.read_deadline(now),
-            self.stuck_since.map(|since| since + REPLICA_TIMEOUT),
-            self.current_as_of.map(|as_of| as_of + CONFIRM_AFTER),
-            self.current_as_of.map(|as_of| as_of + STALE_AFTER),
-        ];
-        deadlines
-            .into_iter()
-            .flatten()
-            .filter(|deadline| *deadline > now)
-            .min()
-    }
-
-    fn expire(&mut self, now: Instant) {
-        let is_past = |deadline: Option<Instant>| deadline.is_some_and(|deadline| now >= deadline);
-        if is_past(self.read_deadline(now)) {
-            self.issued = self.issued.max(self.requested);
-            self.tickets.failed = self.requested;
-            self.waiting_since = None;
-        }
-        if self
-            .stuck_since
-            .take_if(|since| now >= *since + REPLICA_TIMEOUT)
-            .is_some()
-        {
-            self.abandoned_revision = self.wanted_revision;
-        }
-        let is_poll_lost = is_past(self.poll_deadline());
-        if is_poll_lost {
-            self.poll_timeout.advance();
-            if let Some(subscriptions) = self.subscriptions_mut() {
-                subscriptions.shrink_pages();
-            }
-        }
-        if is_poll_lost || is_past(self.confirm_deadline()) {
-            self.fail_unreachable("did not respond", now);
-        }
-    }
-
-    fn fail_unreachable(&mut self, what: &str, now: Instant) {
-        self.failures.has_unreachable = true;
-        let voter = self.source.as_deref().unwrap_or_default();
-        let problem = if self.failures.has_response {
-            self.problem.clone()
-        } else {
-            Error::unavailable(format!("voter {voter} {what}"))
-        };
-        self.fail(problem, None, now);
-    }
-
-    /// Switches from the failed source to the voter that it suggested, or else to the next voter.
-    fn fail(&mut self, problem: Error, hint: Option<String>, now: Instant) {
-        self.problem = problem;
-        self.review_at = now;
-        if let Some(at) = self
-            .voters
-            .iter()
-            .position(|voter| Some(voter) == self.source.as_ref())
-        {
-            self.next_voter = at + 1;
-        }
-        let hint = hint.filter(|hint| Some(hint) != self.source.as_ref());
-        self.switch_to(hint);
-        self.failures.in_round += 1;
-        if self.failures.in_round < self.voters.len() {
-            return;
-        }
-        let rounds = self.failures.rounds.saturating_add(1);
-        let round = mem::replace(
-            &mut self.failures,
-            Failures {
-                rounds,
-                ..Failures::default()
-            },
-        );
-        self.paused_since = Some(now);
-        self.wants_reconnect = round.has_unreachable;
-        // Until the replica is stale, the failure may just be an election, so reads keep waiting.
-        if let Some(ticket) = round.first_ticket
-            && matches!(self.freshness(now), Freshness::Stale { .. })
-        {
-            self.tickets.failed = self.tickets.failed.max(ticket);
-            self.restart_waiting(now);
-        }
     }
 
     fn switch_to(&mut self, voter: Option<String>) {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::Replica;
 use super::follower::{Action, Follower, Lane, Tickets};
 use super::partial::{Hold, Linger};
-use crate::calls::CallError;
+use crate::calls::{CallError, Patience};
 use crate::driver::events::Marks;
 use crate::sync::lock;
 
@@ -30,6 +30,11 @@ pub trait Link: Send + Sync {
         voter: String,
         request: Bytes,
     ) -> impl Future<Output = Result<Bytes, CallError>> + Send;
+
+    /// Examines the connection that a lane uses to a voter. By default, the line is fast.
+    fn patience(&self, _lane: Lane, _voter: &str) -> impl Future<Output = Patience> + Send {
+        std::future::ready(Patience::default())
+    }
 
     /// Starts rejoining unreachable voters.
     fn reconnect(&self, voters: Vec<String>) -> impl Future<Output = ()> + Send;
@@ -336,7 +341,9 @@ impl View {
             let action = {
                 let mut follower = self.follower();
                 let now = Instant::now();
-                let action = follower.next(now);
+                let action = follower
+                    .examination(now)
+                    .unwrap_or_else(|| follower.next(now));
                 poll.take_if(|_| !follower.is_in_flight(Lane::Poll));
                 confirm.take_if(|_| !follower.is_in_flight(Lane::Confirm));
                 trial.take_if(|_| !follower.is_in_flight(Lane::Trial));
@@ -361,6 +368,12 @@ impl View {
                         return;
                     };
                     self.follower().set_voters(voters, Instant::now());
+                }
+                Action::Examine(voter) => {
+                    let now = Instant::now();
+                    let polls = link.patience(Lane::Poll, &voter).await;
+                    let confirmations = link.patience(Lane::Confirm, &voter).await;
+                    self.follower().extend([polls, confirmations], now);
                 }
                 Action::Reconnect(voters) => link.reconnect(voters).await,
                 Action::Wait(until) => {

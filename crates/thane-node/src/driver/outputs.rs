@@ -11,6 +11,7 @@ use super::events::Event;
 use super::{Driver, Found, Names, SeedSource, Stopped};
 use crate::error::describe;
 use crate::layer::{self, APPLICATIONS};
+use crate::streams::Framing;
 use crate::{addr, keyring_file, log, sockets};
 
 /// Maximum number of send or write failures reported to the core after one input.
@@ -85,7 +86,12 @@ impl Driver {
                 to,
                 timeout,
             } => {
-                if self.streams.dial(stream, to, timeout).is_err() {
+                let framing = if self.core.may_pace(stream) {
+                    Framing::Paced
+                } else {
+                    Framing::Raw
+                };
+                if self.streams.dial(stream, to, timeout, framing).is_err() {
                     self.dial_overflowed(stream, to);
                 }
             }

@@ -59,7 +59,9 @@ impl Driver {
                     return self.drain();
                 };
                 // Capacity was checked above.
-                _ = self.streams.accept_secure(stream, socket);
+                _ = self
+                    .streams
+                    .accept_secure(stream, socket, handshake.is_paced);
                 self.with_secure(|secure| secure.keys.offer(stream, handshake.session));
                 self.drain();
                 self.with_secure(|secure| secure.keys.withdraw_offer());

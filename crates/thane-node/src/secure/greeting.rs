@@ -18,6 +18,8 @@ pub(crate) struct Handshake {
     /// The public key that the peer authenticated with.
     pub(crate) peer_key: PublicKey,
     pub(crate) session: Session,
+    /// Whether both sides support [pacing](thane_wire::paced).
+    pub(crate) is_paced: bool,
 }
 
 /// A completed handshake and the peer's hello, which only the core can judge.

@@ -25,6 +25,7 @@ use rustls::{
     Error, InvalidMessage, PeerIncompatible, ServerConfig, SignatureScheme,
 };
 use thane_core::identity::PublicKey;
+use thane_wire::paced;
 use thane_wire::secure::{ALPN, EXPORTER_LABEL};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
@@ -73,14 +74,14 @@ impl Tls {
                 .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
                     Arc::clone(&key),
                 )));
-        client.alpn_protocols = vec![ALPN.to_vec()];
+        client.alpn_protocols = vec![paced::ALPN.to_vec(), ALPN.to_vec()];
         client.resumption = Resumption::disabled();
 
         let mut server = ServerConfig::builder_with_details(provider, Arc::new(NoClock))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(key)));
-        server.alpn_protocols = vec![ALPN.to_vec()];
+        server.alpn_protocols = vec![paced::ALPN.to_vec(), ALPN.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         Ok(Self {
@@ -126,9 +127,11 @@ pub(super) fn is_other_protocol(error: &io::Error) -> bool {
 
 fn conclude<Data>(connection: &ConnectionCommon<Data>, side: Side) -> Result<Handshake, Error> {
     // rustls accepts a peer that does not mention ALPN at all.
-    if connection.alpn_protocol() != Some(ALPN) {
-        return Err(Error::NoApplicationProtocol);
-    }
+    let is_paced = match connection.alpn_protocol() {
+        Some(paced::ALPN) => true,
+        Some(ALPN) => false,
+        _ => return Err(Error::NoApplicationProtocol),
+    };
     let Some([presented]) = connection.peer_certificates() else {
         return Err(Error::NoCertificatesPresented);
     };
@@ -137,6 +140,7 @@ fn conclude<Data>(connection: &ConnectionCommon<Data>, side: Side) -> Result<Han
     Ok(Handshake {
         peer_key: public_key(presented)?,
         session: Session::new(&material, side),
+        is_paced,
     })
 }
 
@@ -307,6 +311,22 @@ mod tests {
         assert!(shake_hands(&impostor(3, 3), &tls(2)).await.1.is_ok());
         assert!(shake_hands(&impostor(1, 3), &tls(2)).await.1.is_err());
         assert!(shake_hands(&tls(2), &impostor(1, 3)).await.0.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_stream_is_paced_unless_one_side_runs_an_earlier_release() {
+        let mut earlier = tls(1);
+        Arc::make_mut(&mut earlier.client).alpn_protocols = vec![ALPN.to_vec()];
+        Arc::make_mut(&mut earlier.server).alpn_protocols = vec![ALPN.to_vec()];
+        let current = tls(2);
+        for (dialer, acceptor, is_paced) in [
+            (&earlier, &current, false),
+            (&current, &earlier, false),
+            (&current, &current, true),
+        ] {
+            let outcomes: [Outcome; 2] = shake_hands(dialer, acceptor).await.into();
+            assert_eq!(outcomes.map(|it| it.unwrap().1.is_paced), [is_paced; 2]);
+        }
     }
 
     #[tokio::test]

@@ -1,4 +1,6 @@
+use super::pump::BULK_CHUNK_BYTES;
 use super::*;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -13,7 +15,7 @@ async fn listener() -> (TcpListener, SocketAddr) {
 /// Dials a stream and returns the peer's end of it.
 async fn connected(streams: &mut Streams) -> TcpStream {
     let (listener, addr) = listener().await;
-    streams.dial(ID, addr, DEADLINE).unwrap();
+    streams.dial(ID, addr, DEADLINE, Framing::Raw).unwrap();
     let (peer, _) = listener.accept().await.unwrap();
     assert!(matches!(next(streams).await, What::Connected));
     streams.connected(ID);
@@ -85,7 +87,7 @@ async fn a_refused_connection_is_reported_with_gos_wording() {
     let held = tokio::net::TcpSocket::new_v4().unwrap();
     held.bind(([127, 0, 0, 1], 0).into()).unwrap();
     streams
-        .dial(ID, held.local_addr().unwrap(), DEADLINE)
+        .dial(ID, held.local_addr().unwrap(), DEADLINE, Framing::Raw)
         .unwrap();
     match next(&mut streams).await {
         What::Failed(StreamFailure::Refused(text)) => {
@@ -116,7 +118,7 @@ async fn a_broken_stream_is_reported() {
 async fn a_stream_closed_while_connecting_ends_immediately() {
     let mut streams = Streams::new(Host::default(), DEADLINE);
     let (_listener, addr) = listener().await;
-    streams.dial(ID, addr, DEADLINE).unwrap();
+    streams.dial(ID, addr, DEADLINE, Framing::Raw).unwrap();
     streams.close(ID);
     all_tasks_end(&mut streams).await;
     assert!(
@@ -187,7 +189,10 @@ async fn too_many_writes_are_refused_and_so_are_too_many_streams() {
 
     let (_listener, addr) = listener().await;
     let mut begun = 0;
-    while streams.dial(StreamId(2 + begun), addr, DEADLINE).is_ok() {
+    while streams
+        .dial(StreamId(2 + begun), addr, DEADLINE, Framing::Raw)
+        .is_ok()
+    {
         begun += 1;
     }
     assert!(

@@ -28,6 +28,7 @@ pub struct Line {
     pub(super) upload: Rate,
     pub(super) queue: Duration,
     pub(super) delay: Duration,
+    pub(super) jitter: Duration,
     pub(super) loss: f64,
 }
 
@@ -48,6 +49,7 @@ impl Line {
             upload: rate,
             queue: Duration::from_millis(300),
             delay: Duration::ZERO,
+            jitter: Duration::ZERO,
             loss: 0.0,
         }
     }
@@ -72,6 +74,13 @@ impl Line {
     /// Adds this delay in each direction.
     pub const fn delay(mut self, delay: Duration) -> Self {
         self.delay = delay;
+        self
+    }
+
+    /// Adds a random delay of up to this much to each packet. Packets keep their order, as on a
+    /// mobile network.
+    pub const fn jitter(mut self, jitter: Duration) -> Self {
+        self.jitter = jitter;
         self
     }
 
@@ -124,6 +133,8 @@ impl Rate {
 pub(super) struct Queue {
     /// When the last packet will have left.
     busy_until: Option<Instant>,
+    /// When the last packet with jitter will have arrived.
+    last_arrival: Option<Instant>,
 }
 
 impl Queue {
@@ -144,6 +155,13 @@ impl Queue {
         // Tokio would round up to whole milliseconds, which makes every fast line a slow one. The
         // queue itself keeps the exact time, so the error does not accumulate.
         Some(Duration::from_millis(crate::milliseconds(leaves - now)))
+    }
+
+    /// Returns the time that a packet needs if it must not overtake the one before.
+    pub(super) fn keep_order(&mut self, now: Instant, time: Duration) -> Duration {
+        let arrival = (now + time).max(self.last_arrival.unwrap_or(now));
+        self.last_arrival = Some(arrival);
+        arrival - now
     }
 }
 

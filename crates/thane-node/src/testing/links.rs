@@ -246,6 +246,14 @@ impl State {
         let position = self.usage(machine).bytes();
         let loss = line.map_or(0.0, |line| line.loss);
         let is_lost = self.is_lost(loss, format_args!("line {machine} {position}"));
+        let jitter = line.map(|line| line.jitter).filter(|it| !it.is_zero());
+        let jitter = jitter.map(|jitter_max| {
+            let drawn = u64::from_be_bytes(derive(
+                self.seed,
+                format_args!("jitter {machine} {position}"),
+            ));
+            Duration::from_millis(drawn % (crate::milliseconds(jitter_max) + 1))
+        });
 
         let attachment = self.attachment(machine);
         let usage = &mut attachment.usage;
@@ -268,6 +276,9 @@ impl State {
                 return None;
             };
             time = wait + line.delay;
+            if let Some(jitter) = jitter {
+                time = queue.keep_order(Instant::now(), time + jitter);
+            }
         }
         *counter += packet.bytes();
         (!is_lost).then_some(time)

@@ -181,6 +181,25 @@ impl AsyncWrite for TcpStream {
         }
     }
 
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Real(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+            Self::Simulated(stream) => {
+                // The parts must share packets, as they would on a real socket.
+                let parts: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
+                Pin::new(stream).poll_write(context, &parts.concat())
+            }
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
     fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
         // Both kinds send their data without being asked to.
         Poll::Ready(Ok(()))

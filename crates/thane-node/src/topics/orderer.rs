@@ -30,9 +30,8 @@ use self::line::Turn;
 use self::proposer::Proposal;
 use self::queue::{Queue, Ticket};
 use self::releases::{Release, Releases};
-use super::authority::{Card, KEYS, Reply, Request, service};
+use super::authority::{Card, KEYS, Reply, Request};
 use super::{Published, Sender, Topic, unexpected, voters};
-use crate::calls::{BULK_LINES, CallError};
 use crate::driver::events::Marks;
 use crate::node::Node;
 use crate::sync::lock;
@@ -41,10 +40,6 @@ use crate::sync::lock;
 const WAITING_MAX: usize = 4096;
 /// Maximum total size of the messages in one request. A single message may exceed it.
 const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
-/// A larger request uses a separate connection, so that renewals and reads do not wait behind it.
-const SMALL_REQUEST_BYTES_MAX: usize = 32 << 10;
-/// The lowest expected share of a busy link to the voters, in bytes per second.
-const BANDWIDTH_MIN: u32 = 40_000;
 /// How often a member polls for the messages that it is waiting for, if nothing wakes it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time that a call waits for its turn in the line, and then behind the writes that have
@@ -386,47 +381,6 @@ impl Node {
 
     fn marks(&self) -> Marks {
         self.inner.hub.marks().borrow().clone()
-    }
-
-    /// Calls one of these voters. The call times out early if that voter becomes unreachable while
-    /// another is not. This is as safe as any other timeout, since the caller must assume that the
-    /// request has arrived.
-    async fn call_voter(
-        &self,
-        voter: &str,
-        voters: &[String],
-        group: u32,
-        request: Bytes,
-        timeout: Duration,
-    ) -> Result<Bytes, CallError> {
-        let is_bulk = request.len() > SMALL_REQUEST_BYTES_MAX;
-        let line = service(group) + if is_bulk { BULK_LINES } else { 0 };
-        self.call_voter_on(line, voter, voters, group, request, timeout)
-            .await
-    }
-
-    /// Like [`Node::call_voter`], on the connection with this number.
-    async fn call_voter_on(
-        &self,
-        line: u8,
-        voter: &str,
-        voters: &[String],
-        group: u32,
-        request: Bytes,
-        timeout: Duration,
-    ) -> Result<Bytes, CallError> {
-        // A retry would only add to the bytes that are still on their way.
-        let timeout = timeout + Duration::from_secs(request.len() as u64) / BANDWIDTH_MIN;
-        let mut marks = self.inner.hub.marks();
-        let is_last_resort = marks.borrow().contains(voter);
-        let marked = marks.wait_for(|marks| {
-            marks.contains(voter) && voters.iter().any(|other| !marks.contains(other.as_str()))
-        });
-        tokio::select! {
-            biased;
-            response = self.call_on(line, voter, service(group), request, timeout) => response,
-            true = async { marked.await.is_ok() }, if !is_last_resort => Err(CallError::NoAnswer(voter.to_owned())),
-        }
     }
 
     fn unavailable(&self, message: impl Into<String>) -> CommandError {

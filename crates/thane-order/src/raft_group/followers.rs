@@ -171,7 +171,9 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Returns a later part of a snapshot. If that snapshot is gone, the download starts over.
-    pub(super) async fn snapshot_part(&self, revision: u64, offset: u64) -> Answer {
+    pub(super) async fn snapshot_part(&self, revision: u64, offset: u64, hints: &Hints) -> Answer {
+        let wanted = hints.part_bytes.map_or(PART_BYTES, |bytes| bytes as usize);
+        let bytes_max = wanted.clamp(1, PART_BYTES);
         let is_wanted = |snapshot: &&mut Snapshot| {
             snapshot.position.revision == revision && offset < snapshot.bytes.len() as u64
         };
@@ -179,7 +181,7 @@ impl<M: Member> RaftGroup<M> {
         let part = lock(&self.snapshots.encoded)
             .iter_mut()
             .find(is_wanted)
-            .map(|it| it.part(offset as usize, PART_BYTES));
+            .map(|it| it.part(offset as usize, bytes_max));
         match part {
             Some(part) => part,
             None => self.first_part(0).await,

@@ -289,7 +289,7 @@ impl<M: Member> RaftGroup<M> {
                 }
             }
             Question::Snapshot { revision, offset } => {
-                self.snapshot_part(revision, offset).await.encode()
+                self.snapshot_part(revision, offset, hints).await.encode()
             }
             Question::Ends(topics) if topics == [KEYS_TOPIC] && !hints.sessions.is_empty() => {
                 require_leader()?;

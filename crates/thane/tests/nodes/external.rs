@@ -14,7 +14,7 @@ use thane_test_support::wait_until_async;
 use super::{Network, builder, in_time, wait_for_status};
 
 #[derive(Clone, Default)]
-struct Disk(Arc<Mutex<BTreeMap<(u8, Bytes), Bytes>>>);
+pub(super) struct Disk(Arc<Mutex<BTreeMap<(u8, Bytes), Bytes>>>);
 
 impl Storage for Disk {
     fn rows(&mut self, layer: u8) -> Result<Vec<Row>, String> {

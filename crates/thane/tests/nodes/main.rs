@@ -29,6 +29,7 @@ mod recordings;
 mod resolving;
 mod runtimes;
 mod services;
+mod slow_lines;
 mod snapshots;
 mod test_network;
 mod typed_errors;

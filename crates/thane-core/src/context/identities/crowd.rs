@@ -90,7 +90,7 @@ impl Context {
             .identities
             .as_ref()
             .is_some_and(|identities| identities.is_starting);
-        is_starting && self.is_in_crowd() && self.lacks_keys(id)
+        is_starting && (self.is_in_crowd() || self.defers_handshakes()) && self.lacks_keys(id)
     }
 
     /// Chooses up to `k` random members. During startup and in a crowd, members that need no new
@@ -100,10 +100,15 @@ impl Context {
         k: usize,
         wanted: impl Fn(MemberId, &Entry) -> bool,
     ) -> Vec<MemberId> {
+        let overlay_min = if self.defers_handshakes() {
+            1
+        } else {
+            OVERLAY_MIN
+        };
         let Some(identities) = self.identities.as_ref().filter(|it| {
             let overlay = it.keys.members() + it.handshakes().count();
             (it.is_required && it.is_starting || it.crowd.0 > 0)
-                && (OVERLAY_MIN..self.table.live() * 7 / 8).contains(&overlay)
+                && (overlay_min..self.table.live() * 7 / 8).contains(&overlay)
         }) else {
             return self.table.choose(&mut self.rng, k, wanted);
         };

@@ -30,6 +30,8 @@ const WAITING_PACKETS_MAX: usize = 8;
 pub(crate) const HANDSHAKES_MAX: usize = 128;
 /// Minimum time between two handshakes for the keys of one member.
 const HANDSHAKE_GAP: Duration = Duration::from_millis(500);
+/// A handshake that takes this long suggests a slow line. Those that can wait then run one at a time.
+const SLOW_HANDSHAKE: Duration = Duration::from_millis(400);
 /// Maximum number of addresses whose transport is remembered. A forgotten address only costs
 /// another fallback.
 pub(crate) const HINTS_MAX: usize = 4096;
@@ -188,6 +190,45 @@ impl Context {
     pub(crate) fn lacks_keys(&self, id: MemberId) -> bool {
         let entry = &self.table[id];
         self.uses_datagram_keys(id) && self.keys_for(&entry.name, entry.reached_at()).is_none()
+    }
+
+    /// Returns whether a handshake for this member's keys is in progress.
+    pub(crate) fn awaits_keys(&self, id: MemberId) -> bool {
+        let identities = self.identities.as_ref();
+        identities.is_some_and(|identities| identities.awaits_keys(&self.table[id]))
+    }
+
+    /// Records that an outbound stream, which was dialed at this time, has connected.
+    pub(crate) fn note_connected(&mut self, id: StreamId, dialed: Time) {
+        if self.is_secure(id)
+            && let Some(identities) = &mut self.identities
+        {
+            identities.last_handshake = (self.now, self.now.since(dialed));
+            if identities.is_starting && self.now.since(dialed) >= SLOW_HANDSHAKE {
+                self.test_line();
+            }
+        }
+    }
+
+    /// Whether this node has just started, and its handshakes suggest a slow line. A test of the line
+    /// takes a few seconds longer to show that.
+    #[cfg(feature = "layers")]
+    pub(crate) fn starts_slowly(&self) -> bool {
+        let is_starting = self.identities.as_ref().is_some_and(|it| it.is_starting);
+        is_starting && self.defers_handshakes()
+    }
+
+    /// Returns whether handshakes that can wait should do so. After a slow one, the line gets as long
+    /// for other traffic as that handshake took.
+    pub(crate) fn defers_handshakes(&self) -> bool {
+        let Some(identities) = &self.identities else {
+            return false;
+        };
+        let (ended, took) = identities.last_handshake;
+        // An older handshake is probably with a host that is down.
+        let is_running = |since: Time| self.now.since(since) < 2 * took;
+        took >= SLOW_HANDSHAKE
+            && (self.now.since(ended) < took || identities.handshakes().any(is_running))
     }
 
     pub(crate) fn uses_datagram_keys(&self, id: MemberId) -> bool {

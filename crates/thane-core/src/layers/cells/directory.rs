@@ -27,6 +27,8 @@ pub const SILENT_AFTER: Duration = Duration::from_secs(RENEW_AFTER.as_secs() + 3
 const VERSION: &str = "v1";
 /// The word that marks the summary of a root.
 const ROOT: &str = "root";
+/// The word that marks the summary of a cell with a subscription.
+const SUBSCRIBER: &str = "subscriber";
 
 /// Everything that other cells know about a cell.
 ///
@@ -44,6 +46,9 @@ pub struct Summary {
     /// Whether the cell has no seed in any other cell, so that other cells must contact it if it
     /// loses its data.
     pub is_root: bool,
+    /// Whether the cell gets the changes of the shared store over a lasting connection, so that the
+    /// roots need not contact it.
+    pub is_subscriber: bool,
 }
 
 impl fmt::Display for Summary {
@@ -51,6 +56,9 @@ impl fmt::Display for Summary {
         write!(f, "{VERSION} live={} failed={}", self.live, self.failed)?;
         if self.is_root {
             write!(f, " {ROOT}")?;
+        }
+        if self.is_subscriber {
+            write!(f, " {SUBSCRIBER}")?;
         }
         self.contacts
             .iter()
@@ -87,7 +95,8 @@ impl Summary {
         };
         let live = number("live=")?;
         let failed = number("failed=")?;
-        let is_root = words.any(|word| word == ROOT);
+        let is_root = words.clone().any(|word| word == ROOT);
+        let is_subscriber = words.any(|word| word == SUBSCRIBER);
         let contact = |line: &str| {
             let (addr, name) = line.split_once(' ')?;
             Some(Peer {
@@ -100,6 +109,7 @@ impl Summary {
             failed,
             contacts: lines.filter_map(contact).take(CONTACTS_MAX).collect(),
             is_root,
+            is_subscriber,
         })
     }
 }
@@ -188,17 +198,21 @@ impl Directory {
     pub(super) fn roots(&self, now: Time) -> impl Iterator<Item = Listing> {
         self.0
             .all(DIRECTORY_PREFIX)
-            .filter(|entry| {
-                let head = entry
-                    .value
-                    .bytes()
-                    .and_then(|text| text.split(|byte| *byte == b'\n').next());
-                head.is_some_and(|head| {
-                    head.split(|byte| *byte == b' ')
-                        .any(|word| word == ROOT.as_bytes())
-                })
-            })
+            .filter(|entry| is_marked(entry, ROOT))
             .filter_map(move |entry| self.listing(&entry, now))
+    }
+
+    /// The cells that are not subscribers.
+    pub(super) fn unsubscribed(&self, now: Time) -> impl Iterator<Item = Listing> {
+        self.0
+            .all(DIRECTORY_PREFIX)
+            .filter(|entry| !is_marked(entry, SUBSCRIBER))
+            .filter_map(move |entry| self.listing(&entry, now))
+    }
+
+    pub(super) fn has_subscribers(&self) -> bool {
+        let mut all = self.0.all(DIRECTORY_PREFIX);
+        all.any(|entry| is_marked(&entry, SUBSCRIBER))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -237,6 +251,16 @@ impl Directory {
             is_silent,
         })
     }
+}
+
+/// Whether the first line of a summary has this word.
+fn is_marked(entry: &Entry, mark: &str) -> bool {
+    let text = entry.value.bytes();
+    let head = text.and_then(|text| text.split(|byte| *byte == b'\n').next());
+    head.is_some_and(|head| {
+        head.split(|byte| *byte == b' ')
+            .any(|word| word == mark.as_bytes())
+    })
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 //!
 //! A cell's contacts share the work. When idle, they compare with one other cell per minute. That
 //! includes silent cells, which is how a partitioned fleet heals. After a change, they compare
-//! three times a second until enough cells have reported matching contents.
+//! three times a second until enough cells have reported matching contents. Cells with
+//! [subscriptions](super::subscriptions) need none of that.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,17 +12,19 @@ use std::time::Duration;
 use thane_wire::wire;
 
 use super::directory::Summary;
-use super::messages::{Intent, Message};
+use super::messages::{Intent, Message, Opener};
 use super::placement::heal;
+use super::subscriptions::is_subscriber;
 use super::{Cells, STREAMS_MAX, directory, jitter, set_timer, store, timer};
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::LayerContext;
 use crate::layers::kv::{self, Digests};
+use crate::snapshot::Peer;
 use crate::util::time::Time;
 
 /// Time between comparisons across a whole cell, after a change and when idle.
-const HOT_PERIOD: Duration = Duration::from_millis(333);
+pub(super) const HOT_PERIOD: Duration = Duration::from_millis(333);
 const REST_PERIOD: Duration = Duration::from_secs(60);
 /// Number of matching digests, across a whole cell, that ends the comparisons. Idle cells do not
 /// pull, so an update misses a cell with a probability of about `exp(-SAME_MIN)`.
@@ -45,6 +48,10 @@ pub(super) struct Federation {
     /// Walks the directory from a random position (quasirandom rumor spreading), so a small fleet
     /// is fully covered.
     cursor: usize,
+    /// The contacts of the only cells that need a change from this root, if others are subscribers.
+    targets: Option<Vec<Vec<Peer>>>,
+    /// Whether the local cell was a subscriber at the last change.
+    is_subscriber: bool,
     rests_until: Time,
     /// The digest of the contents that another cell last reported.
     reported: Option<u64>,
@@ -57,6 +64,14 @@ impl Federation {
 
     pub(super) fn streams(&self) -> usize {
         self.greetings.len()
+    }
+
+    /// Records that a subscription has passed the latest change on.
+    pub(super) fn spread_by_subscription(&mut self, contents: u64) {
+        self.reported = Some(contents);
+        if self.is_subscriber && self.contents == Some(contents) {
+            self.wanted = 0;
+        }
     }
 
     /// Whether the cell that responded last has the same contents.
@@ -76,20 +91,22 @@ impl Federation {
 
 impl Cells {
     pub(super) fn federate(&mut self, cx: &mut LayerContext<'_>) {
-        let it = &mut self.federation;
-        let contacts = it.contacts.max(1);
+        let contacts = self.federation.contacts.max(1);
         let period = jitter(cx, HOT_PERIOD * contacts as u32);
         set_timer(cx, timer::FEDERATE, period);
         let digests = store(cx, |kv, _| kv.digests());
-        if it.contents.replace(digests.contents) != Some(digests.contents) {
-            it.wanted = SAME_MIN
-                .div_ceil(contacts)
-                .min(directory(cx).len().saturating_sub(1));
-            it.attempts = ATTEMPTS_MAX.div_ceil(contacts);
-            it.cursor = cx.random() as usize;
+        if self.federation.contents.replace(digests.contents) != Some(digests.contents) {
+            self.begin_spreading(cx, contacts);
             self.placement.store_changed(cx);
         }
-        if it.wanted > 0 && it.attempts > 0 {
+        let it = &mut self.federation;
+        let is_stranded = self.placement.is_writer() && !self.subscriptions.is_served(cx.now());
+        if it.is_subscriber && !is_stranded {
+            // The attempts are kept, in case the subscription fails before it has passed a change on.
+            return;
+        }
+        let is_hot = it.wanted > 0 && it.attempts > 0;
+        if is_hot {
             it.attempts -= 1;
         } else if cx.now() < it.rests_until {
             return;
@@ -98,9 +115,40 @@ impl Cells {
         // together do not leave a long gap.
         let rest = REST_PERIOD * contacts as u32;
         it.rests_until = cx.now() + jitter(cx, rest * 2).saturating_sub(rest);
-        if let Some(addr) = self.next_peer(cx) {
-            self.greet(cx, addr, Intent::Compare(digests));
+        let peer = match it.targets.as_ref().filter(|_| is_hot) {
+            Some(targets) => {
+                it.cursor = it.cursor.wrapping_add(1);
+                any_of(cx, &targets[it.cursor % targets.len()])
+            }
+            None => self.next_peer(cx),
+        };
+        if let Some(addr) = peer {
+            self.greet(cx, addr, Intent::Compare(digests, None));
         }
+    }
+
+    /// Starts the comparisons that follow a change.
+    fn begin_spreading(&mut self, cx: &mut LayerContext<'_>, contacts: usize) {
+        let directory = directory(cx);
+        let now = cx.now();
+        let is_root = !cx.fleet().has_met_other_cell;
+        let it = &mut self.federation;
+        it.is_subscriber = is_subscriber(cx, &self.own.name);
+        it.targets = (is_root && directory.has_subscribers()).then(|| {
+            let others = directory
+                .unsubscribed(now)
+                .filter(|it| it.name != self.own.name);
+            others.map(|listing| listing.summary.contacts).collect()
+        });
+        let cells = it
+            .targets
+            .as_ref()
+            .map_or_else(|| directory.len().saturating_sub(1), Vec::len);
+        // Only one contact of a subscriber ever compares.
+        let sharing = if it.is_subscriber { 1 } else { contacts };
+        it.wanted = SAME_MIN.div_ceil(sharing).min(cells);
+        it.attempts = ATTEMPTS_MAX.div_ceil(sharing);
+        it.cursor = cx.random() as usize;
     }
 
     /// Picks a random contact of the next cell in the directory, skipping the local cell.
@@ -114,8 +162,7 @@ impl Cells {
                 .nth(*cursor, cx.now())
                 .filter(|it| it.name != self.own.name)
         })?;
-        let contacts = listing.summary.contacts;
-        Some(contacts[(cx.random() as usize).checked_rem(contacts.len())?].addr)
+        any_of(cx, &listing.summary.contacts)
     }
 
     pub(super) fn compare_with_seed(&mut self, cx: &mut LayerContext<'_>, seed: SocketAddr) {
@@ -126,7 +173,7 @@ impl Cells {
 
     pub(super) fn compare_with(&mut self, cx: &mut LayerContext<'_>, addr: SocketAddr) {
         let digests = store(cx, |kv, _| kv.digests());
-        self.greet(cx, addr, Intent::Compare(digests));
+        self.greet(cx, addr, Intent::Compare(digests, None));
     }
 
     pub(super) fn greet(&mut self, cx: &mut LayerContext<'_>, addr: SocketAddr, intent: Intent) {
@@ -151,6 +198,16 @@ impl Cells {
         reply: Option<Message>,
     ) {
         let intent = self.federation.greetings.remove(&stream);
+        self.handle_greeting_reply(cx, stream, intent, reply);
+    }
+
+    pub(super) fn handle_greeting_reply(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        intent: Option<Intent>,
+        reply: Option<Message>,
+    ) {
         let is_look_up = matches!(intent, Some(Intent::LookUp)) && reply.is_some();
         match (intent, reply) {
             (Some(Intent::LookUp), Some(Message::Summary(text))) => {
@@ -158,7 +215,7 @@ impl Cells {
                 self.expect_members(cx, &summary);
                 heal(cx, &summary);
             }
-            (Some(Intent::Compare(ours)), Some(Message::Compared { cell, digests })) => {
+            (Some(Intent::Compare(ours, _)), Some(Message::Compared { cell, digests, .. })) => {
                 cx.counters().cell_comparisons += 1;
                 self.federation.reported = Some(digests.contents);
                 if Some(digests.contents) == self.federation.contents {
@@ -186,16 +243,23 @@ impl Cells {
     pub(super) fn answer_comparison(
         &mut self,
         cx: &mut LayerContext<'_>,
-        stream: StreamId,
+        (stream, cell): (StreamId, &str),
         theirs: Digests,
+        opener: Option<Opener>,
     ) {
         self.expect_fleet(cx);
         let digests = store(cx, |kv, _| kv.digests());
+        if let Some(opener) = opener
+            && self.admit_subscriber(cx, stream)
+        {
+            return self.serve_subscriber(cx, (stream, cell), [digests, theirs], opener);
+        }
         _ = cx.answer(
             stream,
             &wire::encode(&Message::Compared {
                 cell: self.own.name.clone(),
                 digests,
+                records: None,
             }),
         );
         if digests == theirs {
@@ -204,4 +268,8 @@ impl Cells {
         cx.hand_over(stream, kv::SHARED_NUMBER);
         store(cx, |kv, cx| kv.accept_session(cx, stream));
     }
+}
+
+fn any_of(cx: &mut LayerContext<'_>, contacts: &[Peer]) -> Option<SocketAddr> {
+    Some(contacts[(cx.random() as usize).checked_rem(contacts.len())?].addr)
 }

@@ -310,7 +310,9 @@ impl Cells {
                     .map(|it| it.summary.to_string());
                 close_with(cx, stream, &Message::Summary(summary.unwrap_or_default()));
             }
-            Intent::Compare(theirs) => self.answer_comparison(cx, stream, *theirs),
+            Intent::Compare(theirs, opener) => {
+                self.answer_comparison(cx, (stream, from), *theirs, *opener);
+            }
             Intent::Call { link, .. } => self.add_client(cx, stream, from, *link),
         }
     }

@@ -32,7 +32,11 @@ pub(super) enum Message {
     Compared {
         cell: String,
         digests: Digests,
+        /// The digest of the operator records, if the sender keeps the stream as a subscription.
+        records: Option<u64>,
     },
+    /// Asks a subscriber to compare.
+    Changed,
     /// The reply to an [`Intent::Call`] if the stream is to carry a single call.
     Ready,
     Request(Request),
@@ -55,7 +59,8 @@ pub(super) enum Message {
 pub(super) enum Intent {
     /// Asks for the summary of the sender's own cell.
     LookUp,
-    Compare(Digests),
+    /// Older releases ignore the request for a subscription, because it ends the message.
+    Compare(Digests, Option<Opener>),
     /// Asks whether the receiver can serve calls for this cell, which has roughly `members`
     /// members.
     Call {
@@ -65,6 +70,13 @@ pub(super) enum Intent {
         /// Older releases ignore it, because it is the last field of the message.
         link: u64,
     },
+}
+
+/// The side of a [subscription](super::subscriptions) that opens a session if the digests differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Opener {
+    Subscriber,
+    Source,
 }
 
 /// A call to another cell.
@@ -220,15 +232,17 @@ wire! {
         1 Hello { fleet, cell, intent },
         2 Refused(reason),
         3 Summary(summary),
-        4 Compared { cell, digests },
+        4 Compared { cell, digests, records: Last },
         5 Ready,
         6 Request(request),
         7 Pending,
         8 Answer(answer: Outcome),
         20 Linked { first },
-        21 Frames { sequence, frames: Most<FRAMES_MAX> }
+        21 Frames { sequence, frames: Most<FRAMES_MAX> },
+        22 Changed
     }
-    enum Intent { 1 LookUp, 2 Compare(digests), 3 Call { cell, members, link: Last } }
+    enum Intent { 1 LookUp, 2 Compare(digests, opener: Last), 3 Call { cell, members, link: Last } }
+    enum Opener { 1 Subscriber, 2 Source }
     struct Request { cell, service: Byte, body, retry_for: Microseconds }
     struct Pong { live, failed }
     enum Command {
@@ -303,7 +317,7 @@ mod tests {
         let cases: [(_, &[u8]); 11] = [
             (hello(Intent::LookUp), b"\x01\xa1f\xa1a\x01"),
             (
-                hello(Intent::Compare(digests)),
+                hello(Intent::Compare(digests, None)),
                 b"\x01\xa1f\xa1a\x02\x01\x02",
             ),
             (
@@ -320,6 +334,7 @@ mod tests {
                 Message::Compared {
                     cell: "b".into(),
                     digests,
+                    records: None,
                 },
                 b"\x04\xa1b\x01\x02",
             ),

@@ -256,7 +256,9 @@ impl Cells {
         roster: &Roster,
         listing: Option<&Listing>,
     ) -> Duration {
+        let was_subscriber = listing.map(|listing| listing.summary.is_subscriber);
         let summary = Summary {
+            is_subscriber: self.subscriptions.counts_as_subscriber(cx, was_subscriber),
             is_root: !cx.fleet().has_met_other_cell,
             ..roster.summary()
         };
@@ -275,7 +277,10 @@ impl Cells {
             // A cell is marked as a root only at its next renewal, since the writer may simply not
             // have reached its seeds yet.
             let was_root = listed.is_root && !summary.is_root;
-            if !is_contested && *age < RENEW_AFTER && !roster.outdates(listed) && !was_root {
+            let is_outdated = was_root
+                || listed.is_subscriber != summary.is_subscriber
+                || roster.outdates(listed);
+            if !is_contested && *age < RENEW_AFTER && !is_outdated {
                 return RENEW_AFTER.saturating_sub(*age);
             }
             let has_strangers = listed

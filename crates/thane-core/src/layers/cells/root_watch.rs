@@ -8,6 +8,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::subscriptions::{PERIOD_MAX, wants_subscriptions};
 use super::{Cells, directory, set_timer, timer};
 use crate::layer::LayerContext;
 use crate::util::time::Time;
@@ -58,7 +59,13 @@ impl Cells {
         watch.roots = roots;
         watch.listed = now;
         if !std::mem::replace(&mut watch.is_running, true) {
-            let phase = period(cx).mul_f64(cx.random_fraction());
+            // A subscriber gets no changes until its first visit.
+            let span = if wants_subscriptions(cx) {
+                PERIOD_MIN
+            } else {
+                period(cx)
+            };
+            let phase = span.mul_f64(cx.random_fraction());
             set_timer(cx, timer::ROOT_WATCH, phase);
         }
     }
@@ -67,9 +74,12 @@ impl Cells {
         let watch = &mut self.root_watch;
         if !self.placement.is_writer() || !cx.is_alive() || cx.now().since(watch.listed) > MEMORY {
             *watch = RootWatch::default();
-            return;
+            return self.subscriptions.retain(cx, &[]);
         }
         watch.turn = watch.turn.wrapping_add(1);
+        if wants_subscriptions(cx) {
+            return self.visit_sources(cx);
+        }
         // The seed is the machine that matters most, and it may not be a contact, or may have a new
         // address.
         let seed = self.placement.seed();
@@ -83,6 +93,39 @@ impl Cells {
             self.compare_with(cx, addr);
         }
         let period = period(cx);
+        set_timer(cx, timer::ROOT_WATCH, period);
+    }
+
+    /// Visits the same cells on subscriptions, and stays with any contact that has accepted one.
+    fn visit_sources(&mut self, cx: &mut LayerContext<'_>) {
+        let RootWatch { roots, turn, .. } = &self.root_watch;
+        let works = |addr: &SocketAddr| self.subscriptions.works_at(*addr, cx.now());
+        let mut seed = self.placement.seed();
+        let mut sources = Vec::new();
+        for contacts in roots.iter().filter(|contacts| !contacts.is_empty()) {
+            let own_seed = seed.take_if(|seed| contacts.contains(seed));
+            match contacts.iter().copied().find(works) {
+                Some(contact) => sources.push(contact),
+                None => sources.extend(
+                    own_seed
+                        .into_iter()
+                        .chain([contacts[turn % contacts.len()]]),
+                ),
+            }
+        }
+        sources.extend(seed);
+        sources.sort_unstable();
+        sources.dedup();
+
+        self.subscriptions.retain(cx, &sources);
+        for addr in sources {
+            self.visit_source(cx, addr);
+        }
+        let period = if self.subscriptions.is_refused() {
+            period(cx)
+        } else {
+            period(cx).min(PERIOD_MAX)
+        };
         set_timer(cx, timer::ROOT_WATCH, period);
     }
 }

@@ -47,6 +47,7 @@ impl Roster {
             failed: self.failed,
             contacts: self.contacts().to_vec(),
             is_root: false,
+            is_subscriber: false,
         }
     }
 

@@ -133,14 +133,16 @@ impl Replica {
         if self.keys_to_copy() > 0 || self.comparisons.defer(cx) {
             self.comparisons.schedule.skip();
         } else if self.comparisons.schedule.is_due(cx.now()) {
-            let asked = if self.anti_entropy.is_complete {
-                cx.choose(1)
+            let peers = if self.anti_entropy.is_complete {
+                self.comparisons.schedule.choose_peers(cx)
             } else {
                 cx.choose_near(1)
             };
-            match asked.first() {
-                Some(other) => self.send_digests(cx, contents, other),
-                None => self.comparisons.schedule.stop(),
+            if peers.is_empty() {
+                self.comparisons.schedule.stop();
+            }
+            for peer in peers {
+                self.send_digests(cx, contents, &peer);
             }
         }
         self.comparisons.schedule.schedule(cx);

@@ -6,6 +6,7 @@
 //! their writes as deleted.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::wire::{Flat, Form, Reader, Wire, Writer};
@@ -17,6 +18,7 @@ use super::limits::KEY_BYTES_MAX;
 use super::lineage::Lineage;
 use super::replica::Replica;
 use super::steps::STEPS_MAX;
+use super::timer;
 use super::version_vector::VersionVector;
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
@@ -34,6 +36,11 @@ const BACKLOG_MAX: usize = 2048;
 /// Maximum number of individual writes in the backlog. Rewriting a whole key costs the database
 /// more, so this leaves room for the message that makes anti-entropy wait.
 const SINGLE_WRITES_MAX: usize = BACKLOG_MAX + STEPS_MAX;
+/// How long the changes of other members wait for the disk with the `wan` profile. Each write wears out
+/// a whole page of flash memory, and a comparison replaces what a crash loses.
+const DEFERRAL: Duration = Duration::from_secs(10);
+/// The backlog at which they are written anyway. It fills many pages, and holds up no comparison.
+const DEFERRED_MAX: usize = BACKLOG_MAX / 4;
 /// The format version that has blocks.
 const BLOCKS_VERSION: u32 = 2;
 /// Maximum number of writers, or parts of one counter, before the format changes.
@@ -108,9 +115,45 @@ pub(crate) struct Persistence {
     pub(super) journal: Journal<Item>,
     /// A damaged row had unknown dots, so the persisted version vector must not be restored.
     has_lost_dots: bool,
+    deferral: Deferral,
+}
+
+/// Whether the backlog waits for more changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Deferral {
+    /// There is no backlog.
+    #[default]
+    Idle,
+    Waiting,
+    /// The backlog is being written.
+    Over,
 }
 
 impl Persistence {
+    /// Returns whether the backlog may wait. It must not if a watch or a handler has been told of a change,
+    /// which would otherwise seem to be undone after a crash.
+    fn defers(&mut self, cx: &mut LayerContext<'_>, is_observed: bool) -> bool {
+        let backlog = self.journal.backlog();
+        let is_urgent = is_observed || self.journal.is_awaited() || backlog > DEFERRED_MAX;
+        self.deferral = match self.deferral {
+            _ if backlog == 0 => Deferral::Idle,
+            _ if is_urgent || !cx.config().is_wide_area() => Deferral::Over,
+            Deferral::Idle if cx.is_voter() => Deferral::Over,
+            Deferral::Idle => {
+                // The number of timers is far below the limit.
+                _ = cx.set_timer(timer::DEFERRAL, DEFERRAL);
+                Deferral::Waiting
+            }
+            unchanged => unchanged,
+        };
+        self.deferral == Deferral::Waiting
+    }
+
+    /// Lets the next record contain the changes that are waiting.
+    pub(super) fn stop_deferring(&mut self) {
+        self.deferral = Deferral::Over;
+    }
+
     fn has_blocks(&self) -> bool {
         self.journal.version() == BLOCKS_VERSION
     }
@@ -411,6 +454,9 @@ impl Replica {
         for first in seen.overflow.take_changed() {
             persistence.journal.changed(|| Item::Overflow(first));
         }
+        if persistence.defers(cx, std::mem::take(&mut contents.watches.has_notified)) {
+            return;
+        }
         let source = Source {
             contents,
             seen,
@@ -438,6 +484,9 @@ impl Replica {
                 }
                 true
             });
+        if persistence.journal.backlog() == 0 {
+            persistence.deferral = Deferral::Idle;
+        }
     }
 
     /// Handles the result of writing a record.

@@ -505,7 +505,8 @@ impl Replica {
         // fleet is idle.
         let is_summary = self.scope == Scope::Fleet
             && matches!(&rumor.body, RumorBody::Whole(change) if change.key.starts_with(DIRECTORY_PREFIX));
-        let rule = if is_summary {
+        // On metered lines, it is worth leaving one delivery in 400 to the next comparison.
+        let rule = if is_summary || cx.config().is_wide_area() {
             &PushOffer::BRIEF
         } else {
             &PushOffer::THOROUGH

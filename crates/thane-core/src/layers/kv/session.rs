@@ -234,7 +234,7 @@ impl Replica {
                     .handle_reply(cx, contents, stream, session, reply)
                     .is_none();
                 if is_finished {
-                    cx.close(stream);
+                    cx.finish(stream);
                 }
             }
             None => {}
@@ -460,6 +460,8 @@ impl Replica {
         let mut slices_vector = false;
         for part in parts.into_iter().map(Part::unpacked) {
             match part {
+                // The peer would send what this replica's own session is still receiving.
+                Part::KeyCount(_) if self.comparisons.defer(cx) => return None,
                 Part::KeyCount(theirs) => {
                     let keys = contents.len() as u64;
                     if is_far_behind(keys, theirs) && self.takes_over(cx, contents, by) {

@@ -192,13 +192,13 @@ impl Kv {
             .imports
             .streams
             .iter()
-            .any(|stream| cx.is_open(*stream))
+            .any(|stream| cx.holds(*stream))
     }
 
     /// Takes over a stream on which another cell is about to open a session.
     pub(crate) fn accept_session(&mut self, cx: &LayerContext<'_>, stream: StreamId) {
         let streams = &mut self.replica.imports.streams;
-        streams.retain(|stream| cx.is_open(*stream));
+        streams.retain(|stream| cx.holds(*stream));
         streams.insert(stream);
     }
 

@@ -166,6 +166,12 @@ impl View {
         self.begin_watch(prefix, Wanted::RumorBody)
     }
 
+    /// Like [`View::watch_changes`], but the changes may reach the disk later than the watch.
+    #[doc(hidden)]
+    pub fn watch_for_display(&self) -> Option<Watch> {
+        self.begin_watch("", Wanted::Display)
+    }
+
     fn begin_watch(&self, prefix: &str, wanted: Wanted) -> Option<Watch> {
         let mut contents = self.change();
         let has_room = contents.watches.len() < WATCHES_MAX;

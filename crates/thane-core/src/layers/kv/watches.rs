@@ -15,11 +15,13 @@ pub(crate) struct Watches {
     next: u64,
     all: BTreeMap<u64, Cursor>,
     /// The logs by prefix, for each kind of [`Wanted`]. A busy prefix never overflows a quiet one.
-    logs: [BTreeMap<String, Log>; 2],
+    logs: [BTreeMap<String, Log>; 3],
     /// The node has stopped.
     pub(crate) are_closed: bool,
     /// The current changes come from the first copy after joining.
     pub(crate) is_first_copy: bool,
+    /// Whether a watch other than a display has been notified since this was last reset.
+    pub(crate) has_notified: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -29,6 +31,8 @@ pub(crate) enum Wanted {
     All,
     /// Without the changes of the first copy after joining.
     RumorBody,
+    /// The same, for a display that need not survive a crash.
+    Display,
 }
 
 #[derive(Debug, Clone)]
@@ -147,7 +151,8 @@ impl Watches {
 
     /// Wakes only the watches that cover the key.
     fn wake(&mut self, key: &str, is_new: bool) {
-        for logs in &mut self.logs[..=usize::from(is_new)] {
+        let kinds = if is_new { self.logs.len() } else { 1 };
+        for (kind, logs) in self.logs[..kinds].iter_mut().enumerate() {
             // Each step shortens the bound, so other prefixes cost next to nothing.
             let mut end = Bound::Included(key);
             while let Some((prefix, log)) = logs
@@ -158,6 +163,7 @@ impl Watches {
                 let length = common.map(|(same, _)| same.len_utf8()).sum::<usize>();
                 end = if length == prefix.len() {
                     log.push(key);
+                    self.has_notified |= kind != Wanted::Display as usize;
                     Bound::Excluded(&key[..length])
                 } else {
                     Bound::Included(&key[..length])

@@ -18,6 +18,7 @@ use crate::api::event::Event;
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, LayerContext, Talk};
+use crate::layers::cells::{self, RecordsDuty};
 use crate::layers::replication::{AntiEntropySchedule, Behind, Judge, Judged, PeerState, Verdict};
 use crate::trust::directory;
 use crate::trust::record::{Record, kind};
@@ -38,6 +39,9 @@ const GREET_DELAY: Duration = Duration::from_millis(200);
 /// In each such period, about [`RECONCILERS`] members of a cell reconcile with another cell.
 const RECONCILE_PERIOD: Duration = Duration::from_secs(4);
 const RECONCILERS: usize = 2;
+/// A cell whose subscription reports matching records still reconciles in one of this many periods, so
+/// that its source cannot hide a revocation.
+const EXEMPT_PERIODS: usize = 60;
 /// How often a member of a cell checks whether it has loaded, and can begin to reconcile.
 const LOADED_CHECK: Duration = Duration::from_millis(100);
 /// How long a replica keeps the history of an earlier release. If that peer is still there, the
@@ -117,6 +121,9 @@ impl Replica {
         let generation = contents.generation;
         let is_empty = contents.is_empty();
         self.persistence.flush(cx, &contents);
+        if generation != self.published.0 {
+            cx.fleet().records_digest = thane_wire::gossip::digest(&contents.digest());
+        }
         if let Some(outdated) = cx.directory_before(contents.identity_generation) {
             let records = directory::KINDS
                 .iter()
@@ -582,7 +589,13 @@ impl Replica {
             Fleet::NotStarted if self.view.read().is_empty() => Some(Fleet::FirstAttempt),
             Fleet::NotStarted | Fleet::Idle => {
                 self.fleet = Fleet::Idle;
-                is_drawn(cx, RECONCILERS, cx.peers().count() + 1).then_some(Fleet::Busy)
+                let members = cx.peers().count() + 1;
+                let has_turn = match cells::records_duty(cx) {
+                    RecordsDuty::Shared => is_drawn(cx, RECONCILERS, members),
+                    RecordsDuty::Sole => true,
+                    RecordsDuty::Exempt => is_drawn(cx, 1, members * EXEMPT_PERIODS),
+                };
+                has_turn.then_some(Fleet::Busy)
             }
             Fleet::FirstAttempt | Fleet::Busy => None,
         };

@@ -8,8 +8,9 @@ use crate::api::output::StreamId;
 use crate::layer::{LayerContext, Talk};
 use crate::util::time::Time;
 
-/// Maximum time that slow transfers defer a comparison. They may never stop.
-const DEFERRAL_MAX: Duration = Duration::from_secs(60);
+/// Maximum time that slow transfers defer a comparison. They may never stop. The largest message
+/// takes less at 64 kbit/s.
+const DEFERRAL_MAX: Duration = Duration::from_secs(180);
 
 /// The sessions that this member has opened, and the schedule that repeats a session that failed.
 #[derive(Debug)]

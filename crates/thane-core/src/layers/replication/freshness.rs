@@ -403,6 +403,10 @@ impl Judge {
         let before = self.verdict;
         let has_caught_up =
             mem::take(&mut self.has_matched) || self.has_exhausted_peers(cx, judged, reach);
+        if self.verdict == Verdict::Loading && cx.slow_streams().next().is_some() {
+            // On a slow line, even the first message of a copy can take minutes.
+            self.waiting_since = None;
+        }
         self.decide(now, reach, has_caught_up);
         self.decided_in = Some(cx.cx.inputs);
         self.log_change(cx, judged, before);

@@ -159,6 +159,11 @@ impl<Item: Ord + Clone> Journal<Item> {
         number
     }
 
+    /// Whether a command is waiting for changes that are not in a record yet.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.commits.last > self.commits.in_flight
+    }
+
     /// Marks all flushed commands as durable, unless a record is in flight.
     pub(crate) fn confirm_if_idle(&mut self) {
         if self.in_flight.is_none() {

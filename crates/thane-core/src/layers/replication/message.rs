@@ -91,10 +91,10 @@ impl<Part: MessagePart> Message<Part> {
         self.bytes
     }
 
-    /// Sends the message in a packet. The member may be gone, or this input's packet limit may be
-    /// reached. A later request or comparison repairs the loss.
+    /// Sends the message in a packet. If that is dropped, a later request or comparison repairs the
+    /// loss.
     pub(crate) fn send(self, cx: &mut LayerContext<'_>, to: &str) {
-        _ = cx.send(to, &self.bytes);
+        cx.send_if_room(to, &self.bytes);
     }
 
     /// Decodes a message into its sender and its parts.

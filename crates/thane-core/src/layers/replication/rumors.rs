@@ -3,12 +3,14 @@
 //! members that do not have it request it.
 //!
 //! A round packs all rumors into as few packets as possible. Members that a rumor misses catch up
-//! by anti-entropy.
+//! by anti-entropy. Members on [slow lines](crate::context::slow_lines) get each rumor once, from their
+//! sponsor, and spread only their own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::outbox::Outbox;
 use super::timer;
 use crate::layer::LayerContext;
 use crate::layers::stop::{Progress, Rule, Turn};
@@ -22,6 +24,9 @@ pub(crate) const HOT_MAX: usize = 4096;
 const TARGETS: usize = 3;
 /// Time between rounds, as a fraction of the gossip interval.
 const GAP: f64 = 0.1;
+/// The number of rounds in which a member on a slow line sends its own rumor, each to one member. The
+/// second round covers the loss of the first.
+const SPARED_ROUNDS: u32 = 2;
 /// Minimum time before an [expedited](Rumors::expedite) round, as a fraction of the usual time
 /// between rounds.
 const EXPEDITED_SHARE: f64 = 0.1;
@@ -61,6 +66,9 @@ pub(crate) struct Rumors<Id, Body> {
     /// Announced rumors that this member has requested, with the time of the request and the hop
     /// count.
     requests: BTreeMap<Id, (Time, u32)>,
+    outbox: Outbox,
+    /// The number of the first rumor that has not been considered for the outbox.
+    next_for_wards: u64,
 }
 
 #[derive(Debug)]
@@ -94,6 +102,8 @@ impl<Id, Body> Default for Rumors<Id, Body> {
             last_round: None,
             round_is_set: false,
             requests: BTreeMap::new(),
+            outbox: Outbox::default(),
+            next_for_wards: 0,
         }
     }
 }
@@ -131,6 +141,9 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         by: Option<&str>,
         hops: u32,
     ) {
+        if by.is_some() && cx.is_spared() {
+            return;
+        }
         if self.hot.len() >= HOT_MAX
             && let Some(oldest) = self.hot.first_key_value().map(|(number, _)| *number)
         {
@@ -237,8 +250,13 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
 
     /// Schedules the next round immediately, or once the gap since the last round has passed.
     fn schedule(&mut self, cx: &mut LayerContext<'_>) {
-        let gap = cx.config().gossip_interval.mul_f64(GAP);
-        if self.round_is_set || self.hot.is_empty() || gap.is_zero() {
+        if self.round_is_set || self.hot.is_empty() && self.outbox.is_empty() {
+            return;
+        }
+        // On a slow line, rumors share their packets.
+        let share = if cx.sends_sparingly() { 1.0 } else { GAP };
+        let gap = cx.config().gossip_interval.mul_f64(share);
+        if gap.is_zero() {
             return;
         }
         let due = self.last_round.map_or(cx.now(), |last| last + gap);
@@ -254,7 +272,11 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         let is_rested = self
             .last_round
             .is_none_or(|last| cx.now().since(last) >= least);
-        if self.round_is_set && is_rested && self.hot.len() <= EXPEDITED_MAX {
+        if self.round_is_set
+            && is_rested
+            && self.hot.len() <= EXPEDITED_MAX
+            && !cx.sends_sparingly()
+        {
             // This replaces the pending timer.
             _ = cx.set_timer(timer::ROUND, Duration::ZERO);
         }
@@ -267,14 +289,15 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         } else {
             &[]
         };
-        let drawn = cx.choose(TARGETS + aware.len());
+        let count = if cx.sends_sparingly() { 1 } else { TARGETS };
+        let drawn = cx.choose_fast(count + aware.len());
         let (mut targets, others): (Vec<_>, Vec<_>) = drawn
             .into_iter()
             .partition(|member| !aware.contains(member));
         // Informed members come last instead of being excluded, since a packet to them may have
         // been lost.
         targets.extend(others);
-        targets.truncate(TARGETS);
+        targets.truncate(count);
         targets
     }
 
@@ -305,7 +328,13 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
             self.abandon();
             return 0;
         }
+        self.serve_wards(cx, &header, &mut encode);
         let members = cx.live();
+        let rounds_max = if cx.sends_sparingly() {
+            SPARED_ROUNDS
+        } else {
+            u32::MAX
+        };
         let mut packets = Packets::new(targets, header, cx.room());
         let names = packets.to.iter().map(|(name, _)| name);
         packets.fed = names
@@ -331,6 +360,11 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
                 ..
             } = hot;
             let turn = rule.turn(*progress, members, chances.pop().unwrap_or_default());
+            let turn = if progress.rounds < rounds_max {
+                turn
+            } else {
+                Turn::End
+            };
             let (Turn::Send(count) | Turn::Offer(count)) = turn else {
                 ended.push(*number);
                 continue;
@@ -350,6 +384,25 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         self.informed(reached);
         self.schedule(cx);
         copies
+    }
+
+    /// Passes the new rumors on to the members whose sponsor this is.
+    fn serve_wards<'a>(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        header: &[u8],
+        encode: &mut impl FnMut(&Rumor<Id, Body>, Turn, u32) -> Encoded<'a>,
+    ) {
+        let first = std::mem::replace(&mut self.next_for_wards, self.next);
+        if cx.wards().is_some_and(|wards| !wards.sponsored.is_empty()) {
+            for (_, hot) in self.hot.range(first..) {
+                let part = encode(&hot.rumor, Turn::Send(1), hot.progress.hops);
+                if !part.is_fed {
+                    self.outbox.add(cx, header, &part.bytes);
+                }
+            }
+        }
+        self.outbox.flush(cx);
     }
 }
 
@@ -408,8 +461,7 @@ impl Packets {
                 .iter()
                 .filter(|packet| packet.len() > self.header.len())
             {
-                // A target that has since left no longer needs the packet.
-                _ = cx.send(target, packet);
+                cx.send_if_room(target, packet);
             }
         }
         self.to.into_iter().map(|(target, _)| target).collect()

@@ -3,6 +3,7 @@
 //! After a change, a replica compares once a second until three members have reported a matching
 //! digest. Regular state exchanges do the rest.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::timer;
@@ -11,6 +12,8 @@ use crate::util::time::Time;
 
 /// Time from a change to the first comparison, and between comparisons.
 const PERIOD: Duration = Duration::from_secs(1);
+/// The same on a slow line, where each comparison that finds a difference costs a handshake.
+const SPARED_PERIOD: Duration = Duration::from_secs(3);
 /// Rumors younger than this may still be in flight, so the comparison is deferred.
 const QUIET_TIME: Duration = Duration::from_millis(400);
 /// Maximum number of times a comparison is deferred, since some replicas change constantly.
@@ -42,6 +45,8 @@ pub(crate) struct AntiEntropySchedule {
     last_missed: Time,
     /// When quick comparisons became due, or the last one was made.
     last_quick: Time,
+    /// Whether the wards have had no comparison since the last change.
+    owes_wards: bool,
 }
 
 impl AntiEntropySchedule {
@@ -50,6 +55,7 @@ impl AntiEntropySchedule {
         self.last_change = Some(cx.now());
         self.wanted = MATCHES_MIN;
         self.comparisons = 0;
+        self.owes_wards = true;
         self.schedule(cx);
     }
 
@@ -64,6 +70,7 @@ impl AntiEntropySchedule {
         let was_quick = self.missed >= MISSED_PER_QUICK;
         self.missed = (self.missed + changes).min(QUICK_MAX * MISSED_PER_QUICK);
         self.last_missed = cx.now();
+        self.owes_wards = true;
         if !was_quick && self.missed >= MISSED_PER_QUICK {
             self.is_set = false;
             self.last_quick = cx.now();
@@ -76,7 +83,9 @@ impl AntiEntropySchedule {
         if self.wanted > 0 && !self.is_set {
             // Add jitter, so that members do not compare in lockstep.
             let share = 0.75 + cx.random_fraction() / 2.0;
-            let period = if self.missed >= MISSED_PER_QUICK {
+            let period = if cx.sends_sparingly() {
+                SPARED_PERIOD
+            } else if self.missed >= MISSED_PER_QUICK {
                 QUICK_PERIOD
             } else {
                 PERIOD
@@ -113,6 +122,25 @@ impl AntiEntropySchedule {
             self.wanted = 0;
         }
         true
+    }
+
+    /// Returns the members for a comparison that is due, and stops if there are none.
+    ///
+    /// No other member compares with this member's [wards](crate::context::slow_lines), so they are
+    /// included once the changes have ended.
+    pub(crate) fn choose_peers(&mut self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
+        let mut peers = cx.choose_fast(1);
+        if peers.is_empty() {
+            self.stop();
+        }
+        let is_last = self.wanted <= 1 && self.missed < MISSED_PER_QUICK;
+        if is_last
+            && std::mem::take(&mut self.owes_wards)
+            && let Some(wards) = cx.wards()
+        {
+            peers.extend(wards.all().cloned());
+        }
+        peers
     }
 
     /// Handles the timer without comparing.

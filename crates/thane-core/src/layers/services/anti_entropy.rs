@@ -192,9 +192,8 @@ impl Replica {
     /// Sends the digest of this replica to a random member, if a comparison is due.
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         if self.comparisons.schedule.is_due(cx.now()) {
-            match cx.choose(1).first() {
-                Some(to) => self.send_digest(cx, contents, to),
-                None => self.comparisons.schedule.stop(),
+            for peer in self.comparisons.schedule.choose_peers(cx) {
+                self.send_digest(cx, contents, &peer);
             }
         }
         self.comparisons.schedule.schedule(cx);

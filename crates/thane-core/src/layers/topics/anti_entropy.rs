@@ -82,9 +82,8 @@ impl Topics {
         if self.schedule.is_due(cx.now()) {
             self.sweep(cx);
             self.request_from_publishers(cx);
-            match cx.choose(1).first() {
-                Some(other) => self.send_digests(cx, other),
-                None => self.schedule.stop(),
+            for peer in self.schedule.choose_peers(cx) {
+                self.send_digests(cx, &peer);
             }
         }
         self.schedule.schedule(cx);

@@ -110,10 +110,11 @@ impl FailureDetector {
     /// round trips.
     pub(in crate::node) fn check_delay(cx: &Context, id: MemberId) -> Duration {
         let longest = cx.config.probe_timeout;
-        match cx.table[id].answered().and_then(Answered::usual_rtt) {
-            Some(rtt) => (rtt * 4).max(longest / 20).min(longest),
+        let usual = match cx.table[id].answered().and_then(Answered::usual_rtt) {
+            Some(rtt) => (rtt * 4).max(longest / 20),
             None => longest / 4,
-        }
+        };
+        usual.max(cx.allowed_delay(id)).min(longest)
     }
 
     /// Whether a refused connection to this member is evidence.
@@ -133,7 +134,8 @@ impl FailureDetector {
         accuser: &str,
         via: Path,
     ) {
-        if !cx.config.detector.look_for_yourself {
+        // A check would end before the response could arrive.
+        if !cx.config.detector.look_for_yourself || !cx.allowed_delay(id).is_zero() {
             return;
         }
         let is_from_accuser = match via {
@@ -313,11 +315,14 @@ impl FailureDetector {
             cx.send_to_member(id, addr, &[ping]);
         }
         self.ping_alternate_address(cx, id);
-        let stream = if cx.check_streams() < CHECK_STREAMS_MAX {
-            Some(cx.dial(addr, Receiver::Member(id), Purpose::Check { seq, target }))
-        } else {
+        let stream = if cx.check_streams() >= CHECK_STREAMS_MAX {
             cx.counters.looks_over_limit += 1;
             None
+        } else if cx.uses_datagram_keys(id) && !cx.responds_only_over_tcp(id) {
+            // Several members check at once, and their handshakes would fill a slow line.
+            Some(cx.dial_bare(addr, Purpose::RefusalTest { seq }, cx.config.tcp_timeout))
+        } else {
+            Some(cx.dial(addr, Receiver::Member(id), Purpose::Check { seq, target }))
         };
         if let Some(check) = self.checks.get_mut(&seq) {
             check.stream = stream;

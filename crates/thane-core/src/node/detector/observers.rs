@@ -69,6 +69,8 @@ struct Subject {
     dialed: Time,
     /// The round-trip time, measured on that connection.
     rtt: Duration,
+    /// How late its recent heartbeats were. This rises immediately, and falls with each punctual one.
+    lateness: Duration,
     expected: Option<ExpectedHeartbeat>,
     /// Whether the end of the last accepted connection suggests that the process is gone. `None` if
     /// none was accepted.
@@ -84,6 +86,19 @@ struct ExpectedHeartbeat {
     timer: TimerKey,
     period: Duration,
     last: Time,
+}
+
+impl Subject {
+    fn note_heartbeat(&mut self, now: Time) {
+        let Some(expected) = &self.expected else {
+            return;
+        };
+        let lateness = now.since(expected.last + expected.period);
+        // After a longer gap, a heartbeat was probably lost, which says nothing about delay.
+        if lateness < expected.period / 2 {
+            self.lateness = lateness.max(self.lateness * 3 / 4);
+        }
+    }
 }
 
 /// Returns the members that observe a subject according to this node's ring, which may include this
@@ -152,6 +167,21 @@ impl Observation {
         (rtt * 4).min(cx.config.probe_timeout).max(minimum)
     }
 
+    /// Returns how long to wait for a subject that is silent. Rounds are longer on a line with a queue,
+    /// to which they would otherwise add.
+    pub(super) fn silence_time(&self, cx: &Context, id: MemberId, minimum: Duration) -> Duration {
+        self.response_time(cx, id, self.patience(cx, id, minimum))
+    }
+
+    /// Returns how long the subject's heartbeats and both lines suggest waiting, but at least
+    /// `minimum`.
+    fn patience(&self, cx: &Context, id: MemberId, minimum: Duration) -> Duration {
+        let lateness = self.subjects.get(&id).map(|subject| subject.lateness);
+        let for_lateness = (lateness.unwrap_or_default() * 2).min(cx.config.probe_timeout);
+        // Several rounds overlap, so each needs only part of the round trip.
+        for_lateness.max(cx.allowed_delay(id) / 2).max(minimum)
+    }
+
     /// Returns whether a member's refusals may count toward a verdict by this node.
     ///
     /// A firewall can refuse new connections, but a crash also closes the idle ones. If a member
@@ -207,6 +237,10 @@ impl Observation {
         if let Some(&id) = former {
             self.stop_observing(cx, id);
         }
+        let is_dialing = |it: &Subject| cx.streams.get(&it.stream).is_some_and(|it| !it.connected);
+        if cx.is_line_delayed() && self.subjects.values().any(is_dialing) {
+            return;
+        }
         let is_unconnected = |id: &MemberId| {
             self.subjects
                 .get(id)
@@ -235,6 +269,7 @@ impl Observation {
             stream,
             dialed: cx.now,
             rtt: Duration::ZERO,
+            lateness: Duration::ZERO,
             expected: None,
             has_exited: None,
             is_stopping: false,
@@ -358,10 +393,13 @@ impl FailureDetector {
         };
         let period =
             Duration::from_millis(heartbeat.next_ms.into()).max(cx.config.probe_interval / 2);
-        let timer = cx.timers.set(
-            cx.now + period + Self::grace(cx),
-            Timer::HeartbeatLate { member: id },
-        );
+        if let Some(subject) = self.observation.subjects.get_mut(&id) {
+            subject.note_heartbeat(cx.now);
+        }
+        let grace = self.observation.patience(cx, id, Self::grace(cx));
+        let timer = cx
+            .timers
+            .set(cx.now + period + grace, Timer::HeartbeatLate { member: id });
         let expected = ExpectedHeartbeat {
             timer,
             period,
@@ -434,9 +472,10 @@ impl FailureDetector {
 impl Node {
     /// Reports that the driver is about to drop this node without a leave. The node notifies its
     /// observers, which would otherwise declare it failed within milliseconds, even during a quick
-    /// restart.
+    /// restart. The layers write any changes that they have held back.
     pub fn handle_stopping(&mut self, now: Time) {
         self.input(now, |node| {
+            node.layers.tell_stopping(&mut node.cx);
             // Any data is a notice. Unlike a packet, it cannot be lost or arrive after the close.
             let notice = encoded(|out| {
                 Ack {

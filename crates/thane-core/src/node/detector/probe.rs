@@ -5,9 +5,14 @@
 //! through relays and another ping over TCP. A member that stays silent until the deadline becomes
 //! suspect. Lifeguard extends the deadline if this node's own health is poor, and has relays send
 //! nacks. Source: memberlist `state.go`, probeNode.
+//!
+//! With identities, a ping over TCP needs a handshake, so a bare connection comes first. It passes
+//! the same queues as the ping. If it connects before the ack arrives, the ping was therefore lost and
+//! not merely delayed, and only then can a handshake help.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use thane_wire::gossip::{Ack, Suspect};
 
@@ -18,8 +23,8 @@ use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
 use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
-use crate::membership::capabilities::Capabilities;
 use crate::node::detector::FailureDetector;
+use crate::node::detector::tls_budget::TlsBudget;
 use crate::timers::{Timer, TimerKey};
 use crate::util::encoded;
 use crate::util::member_id::MemberId;
@@ -37,6 +42,18 @@ pub(in crate::node) struct Prober {
     /// Whether a tick came due during the current probe. At most one tick is remembered.
     tick_pending: bool,
     pub(in crate::node) current: Option<Probe>,
+    tls_budget: TlsBudget,
+}
+
+/// The state of a probe's ping over TLS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TlsPing {
+    /// Nothing shows that it could succeed.
+    Useless,
+    /// The target's port is open.
+    Possible,
+    /// It was paid for from the budget.
+    Sent,
 }
 
 /// A probe in progress.
@@ -52,17 +69,21 @@ pub(in crate::node) struct Probe {
     /// The target's incarnation at the start of the probe. A failed probe accuses that incarnation.
     incarnation: u32,
     sent: Time,
+    /// How long the direct ping may take.
+    timeout: Duration,
     deadline: Time,
     /// Whether indirect pings have been sent.
     indirect: bool,
     /// The ping itself could not be sent, so success proves nothing about this node's own health.
     unsendable: bool,
-    /// The ping had to wait for a handshake, so its ack does not measure the round trip.
+    /// The ping had to wait for a handshake, or was repeated, so its ack does not measure the round
+    /// trip.
     waited: bool,
     relays: Vec<(SocketAddr, Relay)>,
     nacks_expected: u32,
     tcp: TcpProbe,
     tcp_acked: bool,
+    tls_ping: TlsPing,
     /// The timers for both stages, kept so that an ack can cancel them and avoid a wake-up.
     timers: [TimerKey; 2],
 }
@@ -71,6 +92,15 @@ impl Probe {
     /// The number of relays that have sent a nack.
     fn nacks(&self) -> u32 {
         self.relays.iter().filter(|(_, relay)| relay.nacked).count() as u32
+    }
+
+    fn ping_over_tcp(&self, cx: &mut Context, id: MemberId) {
+        let purpose = Purpose::Ping {
+            seq: self.seq,
+            target: self.target.clone(),
+        };
+        let allowed = self.deadline.since(cx.now);
+        cx.dial_within(self.addr, Receiver::Member(id), purpose, allowed);
     }
 
     pub(in crate::node) fn check_invariants(&self) {
@@ -118,7 +148,9 @@ impl FailureDetector {
     fn probe(&mut self, cx: &mut Context, id: MemberId) {
         cx.counters.probes += 1;
         let seq = cx.next_seq();
-        let span = cx.awareness.scale(cx.config.probe_interval);
+        let delay = cx.allowed_delay(id);
+        let timeout = cx.config.probe_timeout.max(delay);
+        let span = cx.awareness.scale(cx.config.probe_interval).max(2 * delay);
         let entry = &cx.table[id];
         let name = entry.name.clone();
         let addr = entry.reached_at();
@@ -134,10 +166,7 @@ impl FailureDetector {
             cx.timers
                 .set(cx.now + check_delay, Timer::ProbeOverTcp { seq })
         } else {
-            cx.timers.set(
-                cx.now + cx.config.probe_timeout,
-                Timer::ProbeTimeout { seq },
-            )
+            cx.timers.set(cx.now + timeout, Timer::ProbeTimeout { seq })
         };
         let timers = [first, cx.timers.set(deadline, Timer::ProbeDeadline { seq })];
         self.prober.current = Some(Probe {
@@ -146,6 +175,7 @@ impl FailureDetector {
             addr,
             incarnation,
             sent: cx.now,
+            timeout,
             deadline,
             indirect: false,
             unsendable: false,
@@ -154,11 +184,10 @@ impl FailureDetector {
             nacks_expected: 0,
             tcp: TcpProbe::NotTried,
             tcp_acked: false,
+            tls_ping: TlsPing::Useless,
             timers,
         });
-        let is_short = cx.config.abilities.has(Capabilities::SHORT_PINGS)
-            && cx.table[id].abilities.has(Capabilities::SHORT_PINGS)
-            && !self.awaits_reach(cx);
+        let is_short = cx.has_short_pings(id) && !self.awaits_reach(cx);
         let ping = if is_short {
             cx.encode_short_ping(seq, id)
         } else {
@@ -194,7 +223,7 @@ impl FailureDetector {
         else {
             return;
         };
-        let timeout = probe.sent + cx.config.probe_timeout;
+        let timeout = probe.sent + probe.timeout;
         probe.timers[0] = cx.timers.set(timeout, Timer::ProbeTimeout { seq });
         if cx.held.is_none()
             && let Some(id) = cx.table.find(&probe.target)
@@ -210,11 +239,12 @@ impl FailureDetector {
             && probe.seq == seq
             && !probe.indirect
             && cx.held.is_none()
-            && cx.now.since(probe.sent) >= cx.config.probe_timeout
+            && cx.now.since(probe.sent) >= probe.timeout
         {
             if let Some(id) = cx.table.find(&probe.target) {
                 self.ping_timed_out(cx, id);
             }
+            cx.test_line();
             self.probe_indirectly(cx);
         }
     }
@@ -241,7 +271,7 @@ impl FailureDetector {
             probe.sent = now;
             probe.timers[0] = cx
                 .timers
-                .set(now + cx.config.probe_timeout, Timer::ProbeTimeout { seq });
+                .set(now + probe.timeout, Timer::ProbeTimeout { seq });
             return;
         }
         if now >= deadline && !probe.indirect {
@@ -256,24 +286,52 @@ impl FailureDetector {
 
     /// Sends the ping over TCP as well, once per probe, if there is time left.
     fn probe_over_tcp(&mut self, cx: &mut Context, id: MemberId) {
-        let answers = Self::supports_tcp_pings(cx, id);
         let Some(probe) = &mut self.prober.current else {
             return;
         };
-        if answers && probe.tcp == TcpProbe::NotTried {
-            probe.tcp = TcpProbe::NoAnswer;
-            if cx.now < probe.deadline {
-                let addr = probe.addr;
-                let seq = probe.seq;
-                let target = probe.target.clone();
-                let allowed = probe.deadline.since(cx.now);
-                cx.dial_within(
-                    addr,
-                    Receiver::Member(id),
-                    Purpose::Ping { seq, target },
-                    allowed,
-                );
-            }
+        if !Self::supports_tcp_pings(cx, id) || probe.tcp != TcpProbe::NotTried {
+            return;
+        }
+        probe.tcp = TcpProbe::NoAnswer;
+        if cx.now >= probe.deadline {
+            return;
+        }
+        if cx.uses_datagram_keys(id) && !cx.responds_only_over_tcp(id) {
+            let purpose = Purpose::RefusalTest { seq: probe.seq };
+            cx.dial_bare(probe.addr, purpose, probe.deadline.since(cx.now));
+        } else {
+            probe.ping_over_tcp(cx, id);
+        }
+    }
+
+    /// Handles a bare connection that has overtaken the ack.
+    pub(in crate::node) fn probed_port_is_open(&mut self, cx: &mut Context, seq: u32) {
+        let Some(probe) = self.prober.current.as_mut().filter(|it| it.seq == seq) else {
+            return;
+        };
+        let Some(id) = cx.table.find(&probe.target) else {
+            return;
+        };
+        probe.tls_ping = TlsPing::Possible;
+        if probe.indirect || cx.keeps_needing_relays(id) {
+            self.ping_over_tls(cx, id);
+        } else if !probe.waited {
+            probe.waited = true;
+            let ping = cx.encode_ping(seq, &probe.target);
+            cx.send_to_member(id, probe.addr, &[ping]);
+        }
+    }
+
+    /// Pings over TLS, if that can help and the budget allows it. This also replaces datagram keys
+    /// that the target has lost.
+    fn ping_over_tls(&mut self, cx: &mut Context, id: MemberId) {
+        let Some(probe) = &mut self.prober.current else {
+            return;
+        };
+        let can_help = probe.tls_ping == TlsPing::Possible && cx.now < probe.deadline;
+        if can_help && !cx.awaits_keys(id) && self.prober.tls_budget.spend(cx.now) {
+            probe.tls_ping = TlsPing::Sent;
+            probe.ping_over_tcp(cx, id);
         }
     }
 
@@ -313,6 +371,7 @@ impl FailureDetector {
             probe.nacks_expected = nacks_expected;
         }
         self.probe_over_tcp(cx, target_id);
+        self.ping_over_tls(cx, target_id);
         if !Self::supports_tcp_pings(cx, target_id) {
             // Otherwise the ping over TCP replaces any keys that the target has lost.
             cx.renew_keys(target_id);
@@ -343,9 +402,10 @@ impl FailureDetector {
         cx.counters.probes_answered += 1;
         self.end_check_of(cx, &probe.target);
         let rtt = cx.now.since(probe.sent);
-        if !probe.indirect && !probe.waited && rtt <= cx.config.probe_timeout {
+        if !probe.indirect && !probe.waited && rtt <= probe.timeout {
             // No relay was involved, so this is a true round trip.
             cx.round_trip_measured(&probe.target, rtt, ack.payload.unwrap_or_default());
+            cx.note_round_trip(rtt);
         }
         let way = if probe.indirect {
             AnswerWay::Relayed
@@ -529,6 +589,9 @@ impl FailureDetector {
     fn finish_probe(&mut self, cx: &mut Context, probe: &Probe) {
         for timer in probe.timers {
             cx.timers.cancel(timer);
+        }
+        if probe.tls_ping == TlsPing::Sent && probe.tcp_acked && probe.indirect {
+            self.prober.tls_budget.refund(cx.now);
         }
         cx.measure(Measure::Probe, cx.now.since(probe.sent).as_secs_f64());
         if std::mem::take(&mut self.prober.tick_pending) {

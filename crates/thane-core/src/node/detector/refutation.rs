@@ -166,8 +166,16 @@ impl FailureDetector {
                 Path::Packet(from),
             );
         }
-        let message = encode_alive(&cx.table[cx.own], &cx.announced_versions(cx.own));
-        cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
+        Self::repeat_announcement(cx, from);
+    }
+
+    /// Sends this node's announcement to the sender of a packet. On a slow line, gossip has to do.
+    fn repeat_announcement(cx: &mut Context, to: SocketAddr) {
+        if !cx.must_save_gossip() {
+            let message = encode_alive(&cx.table[cx.own], &cx.announced_versions(cx.own));
+            cx.count_gossip(message.len());
+            cx.send(to, Receiver::Sender, Checksum::Omit, &[message]);
+        }
     }
 
     /// Repeats this node's announcement to a member that accuses an earlier incarnation.
@@ -188,8 +196,7 @@ impl FailureDetector {
             && is_running
             && (cx.sender().is_some() || cx.observes() && Self::is_address_of(cx, accuser, from))
         {
-            let message = encode_alive(&cx.table[cx.own], &cx.announced_versions(cx.own));
-            cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
+            Self::repeat_announcement(cx, from);
         }
     }
 

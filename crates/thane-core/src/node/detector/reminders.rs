@@ -7,6 +7,7 @@ use thane_wire::gossip::{Dead, Suspect};
 
 use crate::api::member::{State, Status};
 use crate::context::Context;
+use crate::context::slow_lines::is_slow;
 use crate::membership::capabilities::Capabilities;
 use crate::node::detector::FailureDetector;
 use crate::util::member_id::MemberId;
@@ -120,7 +121,9 @@ impl FailureDetector {
             .table
             .choose(&mut cx.rng, SUSPECTS_REMINDED_MAX, |_, entry| {
                 entry.suspicion().is_some_and(|it| {
-                    it.accusers().contains(&own) || cx.now.since(it.since()) >= lingering
+                    // A reminder from every member would fill a slow line.
+                    let lingers = cx.now.since(it.since()) >= lingering && !is_slow(entry);
+                    it.accusers().contains(&own) || lingers
                 })
             });
         for id in suspects {

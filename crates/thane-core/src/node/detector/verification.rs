@@ -169,7 +169,7 @@ impl FailureDetector {
         }
         let wait = match ending {
             Some(_) => self.proof_time(cx, id),
-            None => self.observation.response_time(cx, id, Self::grace(cx)),
+            None => self.observation.silence_time(cx, id, Self::grace(cx)),
         };
         let witnesses = self
             .observation
@@ -199,7 +199,7 @@ impl FailureDetector {
     }
 
     /// Verifies a member whose probe has failed, in case it has no observers yet or they have
-    /// failed with it.
+    /// failed with it. On a slow line, that would only add to the queue.
     pub(super) fn verify_probed(&mut self, cx: &mut Context, name: &str) {
         if let Some(id) = cx.table.find(name) {
             cx.start_roll_call(id);
@@ -208,7 +208,8 @@ impl FailureDetector {
         let target = cx
             .table
             .find(name)
-            .filter(|id| cx.is_observer(*id) && !cx.marks.contains_key(id));
+            .filter(|id| cx.is_observer(*id) && !cx.marks.contains_key(id))
+            .filter(|id| cx.allowed_delay(*id).is_zero());
         if let Some(id) = target.filter(|_| has_room) {
             self.verify(cx, id, None);
         }
@@ -276,7 +277,7 @@ impl FailureDetector {
         } else {
             Self::round_time(cx)
         };
-        verification.wait(cx, id, self.observation.response_time(cx, id, minimum));
+        verification.wait(cx, id, self.observation.silence_time(cx, id, minimum));
         verification.ping(cx, id);
         verification.dial(cx, id);
     }

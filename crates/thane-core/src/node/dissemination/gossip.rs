@@ -144,6 +144,9 @@ impl Dissemination {
                 FailureDetector::send_accusation(cx, id, to);
                 continue;
             }
+            if cx.withholds_gossip_from(Some(id)) {
+                continue;
+            }
             let mut messages = Vec::new();
             let room = cx.packet_room();
             let layers_first = layers.speak_to(cx, id);
@@ -159,6 +162,7 @@ impl Dissemination {
             if messages.is_empty() {
                 continue;
             }
+            cx.count_gossip(bytes_of(&messages));
             let to = cx.table[id].reached_at();
             if cx.needs_tunnel(id) || cx.identities.is_some() || cx.log.affects_packets() {
                 cx.send_to_member(id, to, &parts(&messages));

@@ -123,7 +123,7 @@ impl Gatekeeper {
             recent.count() < CONCURRENT_GREETINGS_MAX
                 && identities.handshakes().count() < HANDSHAKES_MAX / 2
         });
-        if may_greet && !is_paused {
+        if may_greet && !is_paused && !cx.defers_handshakes() {
             while self
                 .to_greet
                 .pop_front()
@@ -218,10 +218,10 @@ impl Gatekeeper {
         else {
             return;
         };
-        if cx
-            .keys_for(&entry.name, from)
-            .is_none_or(|(_, age)| age >= SUSPECT_KEYS_AGE)
-        {
+        let keys = cx.keys_for(&entry.name, from);
+        // The background handshakes of a node that has just started will reach this member.
+        let can_wait = keys.is_none() && self.is_greeting && cx.defers_handshakes();
+        if !can_wait && keys.is_none_or(|(_, age)| age >= SUSPECT_KEYS_AGE) {
             cx.renew_keys(id);
         }
     }

@@ -50,6 +50,9 @@ const ALIAS_LIFETIME: Duration = Duration::from_secs(600);
 /// Interval at which one member of a cell contacts the seeds. They may be in other cells, so their
 /// absence from the member list means nothing.
 const CELL_PERIOD: Duration = Duration::from_secs(60);
+/// The same while a subscription connects this member to the fleet. Each visit costs two handshakes
+/// with every seed.
+const SUBSCRIBER_PERIOD: Duration = Duration::from_secs(1200);
 /// Maximum number of seed addresses remembered.
 pub(in crate::node) const PLACES_MAX: usize = 256;
 
@@ -625,7 +628,11 @@ impl Seeds {
             || cx.config.cell.as_ref().is_some_and(|own| own.is_gateway)
             || cx.rng.unit() * (cx.live_with_cell().count() as f64) < 1.0
                 && !cx.is_behind_gateways();
-        if is_turn {
+        let is_recent = |(at, _): (Time, bool)| cx.now.since(at) < SUBSCRIBER_PERIOD;
+        let is_exempt = cx.fleet.has_subscription
+            && self.pause >= CELL_PERIOD
+            && self.last_lookup.is_some_and(is_recent);
+        if is_turn && !is_exempt {
             self.step = Step::LookingUp;
             cx.outputs.push_back(Output::LookUpSeeds);
         } else {

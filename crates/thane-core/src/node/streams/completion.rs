@@ -61,11 +61,17 @@ impl Node {
                 }
                 return;
             }
+            Purpose::RefusalTest { seq } if refused => {
+                self.detector.tcp_ping_refused(&mut self.cx, *seq);
+                return self.detector.check_refused(&mut self.cx, *seq);
+            }
             Purpose::PortTest { member } if refused => {
                 return self
                     .detector
                     .port_test_ended(&mut self.cx, *member, Ending::Refused);
             }
+            // A peer that only checks the port resets its connection if it has lost interest.
+            Purpose::Inbound if stream.bytes_received == 0 && stream.talk.is_none() => return,
             Purpose::Talk { .. } if refused => self.note_fault(id, StreamFault::PortClosed),
             _ => {}
         }
@@ -125,7 +131,9 @@ impl Node {
             }
             // Only count the failure. A probe handles the missing response at its deadline, and a
             // check needs no action here.
-            Purpose::Ping { .. } | Purpose::Check { .. } => self.cx.counters.tcp_pings_failed += 1,
+            Purpose::Ping { .. } | Purpose::Check { .. } | Purpose::RefusalTest { .. } => {
+                self.cx.counters.tcp_pings_failed += 1;
+            }
             // Gossip will deliver the move instead.
             Purpose::HandOver => self.cx.counters.streams_failed += 1,
             Purpose::Compare { target, .. } => {

@@ -32,6 +32,7 @@ impl Node {
                           aside";
             return self.conversation_failed(id, Veto::new(reason).into());
         }
+        self.return_to_lender(id, layer);
         let Some(stream) = self.cx.streams.get_mut(&id) else {
             return;
         };
@@ -39,10 +40,11 @@ impl Node {
         let is_complete = layer != 0;
         let talk = stream.talk.get_or_insert(Conversation {
             layer,
+            lender: None,
             turns: 0,
             is_complete,
         });
-        talk.turns += 1;
+        talk.turns = talk.turns.saturating_add(1);
         let is_theirs = talk.layer == layer;
         let turns = talk.turns;
         let peer = stream.peer;
@@ -108,6 +110,16 @@ impl Node {
         }
         if is_over {
             self.end_conversation(id);
+        }
+    }
+
+    /// Ends the loan of a conversation, if the peer has addressed the layer that has lent it.
+    fn return_to_lender(&mut self, id: StreamId, layer: u8) {
+        let talk = self.cx.streams.get_mut(&id).and_then(|it| it.talk.as_mut());
+        if let Some(talk) = talk.filter(|talk| talk.lender == Some(layer)) {
+            talk.lender = None;
+            let borrower = std::mem::replace(&mut talk.layer, layer);
+            self.layers.talk(&mut self.cx, borrower, id, Talk::Over);
         }
     }
 

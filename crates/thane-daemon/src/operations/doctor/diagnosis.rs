@@ -156,6 +156,7 @@ impl Diagnostics {
             agent: agent_section(node).await,
             health: health_section(node).await,
             settings: settings_section(node).await.unwrap_or_default(),
+            line: line_section(node).await,
             total: numbers(&total),
             recent: numbers(&recent),
             dropped: dropped_packet(node).await,
@@ -562,6 +563,14 @@ async fn agent_section(node: &Node) -> diagnosis::Agent {
             .await
             .then(|| node.advertise_addr().to_string()),
         lost_addr: node.lost_address().map(|ip| ip.to_string()),
+    }
+}
+
+async fn line_section(node: &Node) -> diagnosis::Line {
+    let report = node.line_report().await;
+    diagnosis::Line {
+        is_slow: report.is_slow,
+        foreign_queue_ms: report.foreign_queue.map(thane::milliseconds),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Assembles a snapshot from its parts.
 
 use std::fmt;
+use std::time::Duration;
 
 use thane_core::consistent::{ConsistentStore, SnapshotDecoder, limits};
 
@@ -9,6 +10,10 @@ use crate::topics::authority::{Assurance, Question};
 
 /// Maximum size of a snapshot. A full store is smaller.
 const SNAPSHOT_BYTES_MAX: u64 = 2 * limits::CAPACITY_MAX as u64;
+/// The time that one part should take. A voter drops a snapshot that has not been requested for 30 s.
+const PART_TIME: Duration = Duration::from_secs(4);
+/// The bounds of a requested part. The voter's own limit is the upper one.
+const PART_BYTES: [f64; 2] = [8192.0, 524_288.0];
 
 #[derive(Debug)]
 pub(super) struct Download {
@@ -19,6 +24,8 @@ pub(super) struct Download {
     /// Whether the voter checked with the leader before it sent the first part. Only then may the
     /// snapshot roll the replica back.
     is_assured: bool,
+    /// See [`Hints::part_bytes`](crate::topics::authority::Hints::part_bytes).
+    pub(super) part_bytes: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -31,12 +38,12 @@ pub(super) enum Progress {
 }
 
 impl Download {
-    /// Adds a part. A part at offset 0 starts over, because the voter no longer has the previous
-    /// snapshot.
+    /// Adds a part that has taken this long. A part at offset 0 starts over, because the voter no longer
+    /// has the previous snapshot.
     pub(super) fn add(
         download: Option<Self>,
         (revision, offset, size): (u64, u64, u64),
-        part: &[u8],
+        (part, took): (&[u8], Duration),
         assurance: Option<&Assurance>,
     ) -> Result<Progress, Error> {
         if size > SNAPSHOT_BYTES_MAX {
@@ -51,6 +58,7 @@ impl Download {
                 received: 0,
                 decoder: SnapshotDecoder::default(),
                 is_assured: assurance.is_some(),
+                part_bytes: None,
             },
             Some(it) if (it.revision, it.received, it.size) == (revision, offset, size) => it,
             _ => return Err(Error::invalid("it sent a part of a different snapshot")),
@@ -61,6 +69,9 @@ impl Download {
         download.decoder.push(part);
         download.received += part.len() as u64;
         if download.received < size {
+            let [least, most] = PART_BYTES;
+            let fitting = part.len() as f64 * PART_TIME.div_duration_f64(took);
+            download.part_bytes = (fitting < most).then(|| fitting.max(least) as u32);
             return Ok(Progress::Partial(download));
         }
         let store = download

@@ -11,7 +11,8 @@ use thane_core::{Error, Freshness};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Failures, Follower, POLL_GAP, REPLICA_TIMEOUT, Replica, STALE_AFTER};
+use super::{Failures, Follower, POLL_GAP, Replica, STALE_AFTER};
+use crate::consistent::REPLICA_TIMEOUT;
 use crate::consistent::partial::{Excerpt, Hold, Linger, Subscriptions};
 use crate::topics::authority::Assurance;
 

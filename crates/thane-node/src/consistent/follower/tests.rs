@@ -3,11 +3,16 @@
 use thane_core::ErrorKind;
 use thane_core::consistent::{Command, Step};
 
+use super::deadlines::{CONFIRM_TIMEOUTS, OUTAGE_READ_TIMEOUT};
 use super::*;
+use crate::calls::Patience;
+use crate::consistent::REPLICA_TIMEOUT;
 
 struct Script {
     follower: Follower,
     now: Instant,
+    /// What an examination of the two connections finds.
+    patience: [Patience; 2],
 }
 
 fn history(revisions: u64) -> Vec<Decided> {
@@ -56,6 +61,7 @@ impl Script {
         let mut script = Self {
             follower: Follower::new("a", Replica::default(), now),
             now,
+            patience: [Patience::default(); 2],
         };
         assert_eq!(script.calls(), ["Poll a", "Confirm a"]);
         script
@@ -87,6 +93,7 @@ impl Script {
                     // The transcripts are easier to read in this order than in the member's own.
                     self.follower.voters = voters;
                 }
+                Action::Examine(_) => self.follower.extend(self.patience, self.now),
                 Action::Reconnect(_) => calls.push("Reconnect".to_owned()),
                 Action::Wait(until) => {
                     assert!(until > self.now, "the driver would spin");
@@ -128,6 +135,21 @@ fn loading_ends_only_when_the_replica_has_reached_a_confirmed_revision() {
         (script.freshness(), script.follower.leader(script.now)),
         (Freshness::Current, Some("c"))
     );
+}
+
+#[test]
+fn a_voter_is_kept_while_the_line_explains_its_delay_but_reads_wait_no_longer() {
+    let mut script = Script::loaded(3);
+    let mut queue = Patience::default();
+    queue.round_trip = Duration::from_secs(3);
+    script.patience = [queue; 2];
+    let read = script.follower.start_read(script.now);
+    assert_eq!(script.calls(), ["Confirm a"]);
+    assert_eq!(script.after(CONFIRM_TIMEOUTS[0]), [""; 0]);
+    assert_eq!(script.after(REPLICA_TIMEOUT), [""; 0]);
+    assert!(script.follower.tickets.failed >= read);
+    let calls = script.after(queue.round_trip);
+    assert!(calls.contains(&"Poll b".to_owned()), "{calls:?}");
 }
 
 #[test]

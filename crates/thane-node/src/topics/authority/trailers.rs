@@ -47,6 +47,8 @@ pub struct Hints {
     pub accepts_stale: bool,
     /// The parts that the member wants instead of commands, if its replica is partial.
     pub wanted: Option<Wanted>,
+    /// Maximum size of the next part of a snapshot, if the member's line is slow.
+    pub part_bytes: Option<u32>,
 }
 
 /// A voter's evidence that its replica is current.
@@ -77,7 +79,8 @@ impl Wire for Hints {
         self.unreachable.write(w);
 
         let flags = [self.applies_large, self.applies_capacity, self.can_share];
-        if self.sessions.is_empty() && !self.accepts_stale && self.wanted.is_none() {
+        let is_long = self.accepts_stale || self.wanted.is_some() || self.part_bytes.is_some();
+        if self.sessions.is_empty() && !is_long {
             let count = flags.iter().rposition(|flag| *flag).map_or(0, |at| at + 1);
             return flags[..count].iter().for_each(|flag| flag.write(w));
         }
@@ -85,9 +88,12 @@ impl Wire for Hints {
             flag.write(w);
         }
         Sessions::write(&self.sessions, w);
-        if self.accepts_stale || self.wanted.is_some() {
+        if is_long {
             self.accepts_stale.write(w);
             self.wanted.write(w);
+        }
+        if self.part_bytes.is_some() {
+            self.part_bytes.write(w);
         }
     }
 
@@ -102,6 +108,7 @@ impl Wire for Hints {
             sessions: <Last<Sessions>>::read(r, "sessions")?,
             accepts_stale: <Last>::read(r, "accepts_stale")?,
             wanted: <Last>::read(r, "wanted")?,
+            part_bytes: <Last>::read(r, "part_bytes")?,
         })
     }
 }

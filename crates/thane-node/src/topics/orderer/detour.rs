@@ -2,7 +2,8 @@
 //!
 //! After an election, every member with a session needs that connection within seconds, and thousands
 //! of handshakes would delay the renewals themselves. Each member therefore sends its renewals over
-//! its replica's open connection for a random time, and that voter relays them.
+//! its replica's open connection for a random time, and that voter relays them. A renewal that finds
+//! a large response in its way ends the detour.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Detour {
-    /// The voter that the replica polls, if its responses are small enough to share the connection.
+    /// The voter that a partial replica polls.
     via: Option<String>,
     length: Duration,
     until: Option<Instant>,

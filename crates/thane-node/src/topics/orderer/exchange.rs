@@ -1,14 +1,50 @@
 //! Carries out a [`Proposer`]'s calls to the voters, for writes and for renewals.
 
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
 use bytes::Bytes;
 use thane_core::CommandError;
 use tokio::time::Instant;
 
 use super::proposer::{Action, CALL_TIMEOUT, Proposal, Proposer};
-use crate::calls::{CallError, out_of_band_line};
+use crate::calls::{BULK_LINES, CallError, Pending, out_of_band_line};
+use crate::driver::events::Marks;
 use crate::node::Node;
 use crate::topics::Sender;
 use crate::topics::authority::service;
+
+/// A larger request uses a separate connection, so that renewals and reads do not wait behind it.
+const SMALL_REQUEST_BYTES_MAX: usize = 32 << 10;
+/// The lowest expected share of a busy link to the voters, in bytes per second. Only a paced stream
+/// shows whether a request is moving, and voters of earlier releases have none.
+const BANDWIDTH_MIN: u32 = 40_000;
+/// How often a renewal on a detour checks whether it is waiting behind a large response. This is
+/// little even for a lease of a few seconds.
+const DETOUR_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The voters of one Raft group.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Voters<'a> {
+    pub(super) group: u32,
+    pub(super) names: &'a [String],
+}
+
+/// A renewal that has timed out. On a line whose queue has just grown, its response still comes long
+/// before that of a new connection.
+struct Overdue<'a> {
+    call: Pending<'a>,
+    is_on_detour: bool,
+}
+
+/// How the wait for a call has ended.
+enum Ending {
+    Response(Result<Bytes, CallError>),
+    TimedOut,
+    /// A detour has found a large response in its way.
+    Blocked,
+}
 
 /// The callers of a batch. Writes and renewals treat their outcomes differently.
 pub(super) trait Callers<T> {
@@ -34,22 +70,19 @@ impl Node {
         voters: &[String],
         callers: &mut impl Callers<T>,
     ) {
+        let voters = Voters {
+            group,
+            names: voters,
+        };
+        let mut overdue = Vec::new();
         loop {
             proposer.set_marks(self.marks());
             let action = proposer.poll(Instant::now(), self.highest_revision(), || self.entropy());
             match action {
                 None => return,
                 Some(Action::Call(voter, request)) => {
-                    let response = if proposer.is_on_detour() {
-                        let line = out_of_band_line(service(group));
-                        self.call_voter_on(line, &voter, voters, group, request, CALL_TIMEOUT)
-                            .await
-                    } else {
-                        self.call_voter(&voter, voters, group, request, CALL_TIMEOUT)
-                            .await
-                    };
-                    callers.inspect(proposer, &response);
-                    proposer.receive(Instant::now(), voter, response);
+                    self.exchange(proposer, voters, (voter, request), &mut overdue, callers)
+                        .await;
                 }
                 Some(Action::ReplaceSender(before)) => {
                     let sender = callers.replace_sender(before).await;
@@ -73,6 +106,101 @@ impl Node {
         }
     }
 
+    /// Makes one of a proposer's calls, and passes it the result.
+    async fn exchange<'a, T>(
+        &'a self,
+        proposer: &mut Proposer<T>,
+        voters: Voters<'_>,
+        (voter, request): (String, Bytes),
+        overdue: &mut Vec<Overdue<'a>>,
+        callers: &mut impl Callers<T>,
+    ) {
+        let is_on_detour = proposer.is_on_detour();
+        let service = service(voters.group);
+        let line = if is_on_detour {
+            out_of_band_line(service)
+        } else {
+            line_for(service, &request)
+        };
+        let timeout = timeout_for(&request, CALL_TIMEOUT);
+        let silence_max = proposer.time_left(Instant::now());
+        let mut call = match self.start_call(line, &voter, service, request).await {
+            Ok(call) => call,
+            Err(error) => return proposer.receive(Instant::now(), voter, Err(error)),
+        };
+
+        let ending = async {
+            if is_on_detour && let Some(ending) = self.watch_detour(&mut call).await {
+                return ending;
+            }
+            let response = call.patient_response(timeout, silence_max).await;
+            response.map_or(Ending::TimedOut, Ending::Response)
+        };
+        let ending = tokio::select! {
+            biased;
+            ending = ending => ending,
+            () = self.marked(&voter, voters.names) => Ending::TimedOut,
+            () = late_success(overdue, proposer, callers) => return,
+        };
+        match ending {
+            Ending::Response(response) => {
+                callers.inspect(proposer, &response);
+                return proposer.receive(Instant::now(), voter, response);
+            }
+            Ending::TimedOut => proposer.receive(Instant::now(), voter, Err(call.timed_out())),
+            Ending::Blocked => proposer.end_detour(),
+        }
+        if proposer.accepts_late_responses() {
+            overdue.push(Overdue { call, is_on_detour });
+        }
+    }
+
+    /// Waits for a call on the connection of the replica's polls. Returns `None` after the usual timeout.
+    async fn watch_detour(&self, call: &mut Pending<'_>) -> Option<Ending> {
+        let until = Instant::now() + CALL_TIMEOUT;
+        while Instant::now() < until {
+            if let Some(response) = self.within(DETOUR_CHECK_INTERVAL, call.response()).await {
+                return Some(Ending::Response(response));
+            }
+            if Box::pin(call.is_behind_transfer()).await {
+                return Some(Ending::Blocked);
+            }
+        }
+        None
+    }
+
+    /// Sends a request to one voter, outside any batch.
+    pub(super) async fn call_voter(
+        &self,
+        voter: &str,
+        voters: Voters<'_>,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let service = service(voters.group);
+        let line = line_for(service, &request);
+        let timeout = timeout_for(&request, timeout);
+        tokio::select! {
+            biased;
+            response = self.call_patiently(line, voter, service, request, timeout) => response,
+            () = self.marked(voter, voters.names) => Err(CallError::NoAnswer(voter.to_owned())),
+        }
+    }
+
+    /// Completes when a voter is marked as unreachable while another is not. Ending its call then is as
+    /// safe as any other timeout, since the caller must assume that the request has arrived. A voter
+    /// that is already marked was the last resort, so it gets its full time.
+    async fn marked(&self, voter: &str, voters: &[String]) {
+        let mut marks = self.inner.hub.marks();
+        let is_last_resort = marks.borrow().contains(voter);
+        let is_replaceable = |marks: &Marks| {
+            marks.contains(voter) && voters.iter().any(|other| !marks.contains(other.as_str()))
+        };
+        if is_last_resort || marks.wait_for(is_replaceable).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// A random value that a process does not repeat after its memory was rolled back.
     pub(super) fn entropy(&self) -> u32 {
         // If this fails, the clock is the only source of randomness.
@@ -80,4 +208,40 @@ impl Node {
         let now = self.host().unix_ms().to_le_bytes();
         (thane_wire::gossip::digest(&[&random[..], &now[..]].concat()) >> 32) as u32
     }
+}
+
+fn line_for(service: u8, request: &[u8]) -> u8 {
+    let is_bulk = request.len() > SMALL_REQUEST_BYTES_MAX;
+    service + if is_bulk { BULK_LINES } else { 0 }
+}
+
+/// Adds the time that a request needs to leave. A retry would only add to the bytes that are still on
+/// their way.
+fn timeout_for(request: &[u8], timeout: Duration) -> Duration {
+    timeout + Duration::from_secs(request.len() as u64) / BANDWIDTH_MIN
+}
+
+/// Completes when the response to an overdue call has ended the batch.
+async fn late_success<T>(
+    overdue: &mut Vec<Overdue<'_>>,
+    proposer: &mut Proposer<T>,
+    callers: &mut impl Callers<T>,
+) {
+    while !overdue.is_empty() {
+        let first_response = std::future::poll_fn(|context| {
+            for (position, it) in overdue.iter_mut().enumerate() {
+                if let Poll::Ready(response) = pin!(it.call.response()).poll(context) {
+                    return Poll::Ready((position, response));
+                }
+            }
+            Poll::Pending
+        });
+        let (position, response) = first_response.await;
+        let Overdue { call, is_on_detour } = overdue.swap_remove(position);
+        callers.inspect(proposer, &response);
+        if proposer.is_idle() {
+            return proposer.responded_late(call.member(), is_on_detour);
+        }
+    }
+    std::future::pending::<()>().await;
 }

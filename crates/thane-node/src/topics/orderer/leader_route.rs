@@ -85,6 +85,21 @@ impl LeaderRoute {
         self.is_on_detour
     }
 
+    /// Sends the next request directly, without holding the detour's failure against its voter.
+    pub(super) const fn end_detour(&mut self) {
+        self.detour.end();
+    }
+
+    /// Handles a voter whose successful response has arrived after the timeout. The line was slow, so
+    /// there is no reason to avoid that voter.
+    pub(super) fn responded_late(&mut self, voter: &str, was_on_detour: bool) {
+        self.silent.remove(voter);
+        if !was_on_detour {
+            self.detour.end();
+            self.leader = Some(voter.to_owned());
+        }
+    }
+
     /// Replaces the members that are marked as unreachable.
     pub(super) fn set_marks(&mut self, marks: Marks) {
         self.marks = marks;

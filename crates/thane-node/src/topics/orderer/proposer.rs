@@ -31,7 +31,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a proposal is retried without a quorum. An election takes less time, so messages are
 /// sent unordered only during a real outage.
 pub(super) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for a call to one voter.
+/// The timeout for a call to one voter on a fast line.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a retry.
 pub const RETRY_DELAY: Duration = Duration::from_millis(25);
@@ -79,7 +79,7 @@ fn runs<T>(batch: &[Proposal<T>]) -> impl Iterator<Item = &[Proposal<T>]> {
 #[derive(Debug, Clone)]
 pub enum Action<T> {
     /// Send this request to this voter, and pass the result to [`Proposer::receive`] within
-    /// [`CALL_TIMEOUT`].
+    /// [`CALL_TIMEOUT`], unless the line is slow.
     Call(String, Bytes),
     /// Replace this publisher identity, and pass the result to [`Proposer::continue_as`].
     ReplaceSender(Sender),
@@ -231,6 +231,31 @@ impl<T> Proposer<T> {
     /// Whether the last [`Action::Call`] belongs on the connection of the replica's polls.
     pub const fn is_on_detour(&self) -> bool {
         self.route.is_on_detour()
+    }
+
+    /// Abandons the last [`Action::Call`], which was a detour. The next one is direct.
+    pub(super) const fn end_detour(&mut self) {
+        self.route.end_detour();
+    }
+
+    /// Whether a call that has timed out may still [end the batch](Proposer::take_renewed).
+    pub(super) fn accepts_late_responses(&self) -> bool {
+        self.purpose == Purpose::Renewals
+    }
+
+    /// Whether every proposal has left the batch.
+    pub(super) fn is_idle(&self) -> bool {
+        self.batch.is_empty()
+    }
+
+    /// Replaces [`Proposer::receive`] if such a call has ended the batch.
+    pub(super) fn responded_late(&mut self, voter: &str, was_on_detour: bool) {
+        self.route.responded_late(voter, was_on_detour);
+    }
+
+    /// The time until the batch fails.
+    pub(super) fn time_left(&self, now: Instant) -> Duration {
+        TIMEOUT.saturating_sub(self.waited(now))
     }
 
     /// The length of an [`Action::Pause`].

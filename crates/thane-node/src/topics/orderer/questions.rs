@@ -10,6 +10,7 @@ use thane_core::{CommandError, Error};
 use tokio::time::Instant;
 
 use super::POLL_INTERVAL;
+use super::exchange::Voters;
 use super::leader_route::{Failed, LeaderRoute};
 use super::proposer::{CALL_TIMEOUT, NO_LEADER, RETRY_DELAY, TIMEOUT, in_doubt_if, no_quorum};
 use super::routing::group_of_topic;
@@ -50,10 +51,11 @@ impl<'a> Asker<'a> {
             let (voter, request) =
                 self.route
                     .request(Instant::now(), self.voters, question, highest_revision);
-            let response = self
-                .node
-                .call_voter(&voter, self.voters, self.group, request, timeout)
-                .await;
+            let voters = Voters {
+                group: self.group,
+                names: self.voters,
+            };
+            let response = self.node.call_voter(&voter, voters, request, timeout).await;
             self.response = response.clone().unwrap_or_default();
             if let Some(result) = self
                 .route

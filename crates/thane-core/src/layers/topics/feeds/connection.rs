@@ -37,6 +37,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Time after which a follower looks for other ways to get messages from a source that has not
 /// responded at all, and for which it then does not dial that source.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// The same in round trips, if that is longer. With TLS, the first response takes five.
+const DIAL_ROUND_TRIPS: u32 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Side {
@@ -326,7 +328,10 @@ impl Topics {
         for (&stream, connection) in &mut feeds.connections {
             let silence = now.since(connection.heard_at);
             let is_obsolete = match connection.side {
-                Side::Dialing => silence >= DIAL_TIMEOUT,
+                Side::Dialing => {
+                    let dialing = cx.round_trip_to(&connection.peer) * DIAL_ROUND_TRIPS;
+                    silence >= dialing.clamp(DIAL_TIMEOUT, SILENCE_MAX)
+                }
                 Side::Follower => silence >= SILENCE_MAX || !used.contains(&stream),
                 Side::Source => silence >= SILENCE_MAX,
             };

@@ -28,6 +28,8 @@ const ROUNDS: u32 = 4;
 const TARGETS: usize = 3;
 /// The time between the first rounds of a flow, during which its tree forms.
 const QUICK_GAP: Duration = Duration::from_millis(20);
+/// The time between the announcements that a member on a slow line sends, or gets from its sponsor.
+const SLOW_GAP: Duration = Duration::from_secs(1);
 /// How long the count of peers is reused. Capabilities can change without an event.
 const PEERS_AGE_MAX: Duration = Duration::from_secs(1);
 
@@ -56,6 +58,7 @@ pub(super) struct Announcements {
     rounds_left: u32,
     next_round: Time,
     extended_at: Option<Time>,
+    next_for_wards: Time,
 }
 
 impl Announcements {
@@ -183,7 +186,9 @@ impl Topics {
     /// Announces the newest message of each of these flows, if that is due.
     pub(super) fn announce_heads(&mut self, cx: &mut LayerContext<'_>, flows: &BTreeSet<FlowId>) {
         let now = cx.now();
+        let is_spared = cx.is_spared();
         let mut heads = Vec::new();
+        let mut for_wards = Vec::new();
         let mut begins_flow = false;
         let mut gap = TICK;
         for id in flows {
@@ -196,13 +201,18 @@ impl Topics {
                 continue;
             };
             let due = &mut flow.announcements;
-            if !flow.is_live || due.rounds_left == 0 || now < due.next_round {
+            let is_source = flow.is_live && (flow.is_own || !is_spared);
+            if !is_source || due.rounds_left == 0 || now < due.next_round {
                 continue;
             }
             begins_flow |= flow.is_own && due.rounds == 0;
             due.rounds = due.rounds.saturating_add(1);
             due.rounds_left -= 1;
-            let own_gap = if due.rounds < ROUNDS { QUICK_GAP } else { TICK };
+            let own_gap = match due.rounds {
+                _ if is_spared => SLOW_GAP,
+                ..ROUNDS => QUICK_GAP,
+                _ => TICK,
+            };
             due.next_round = now + own_gap;
             gap = gap.min(own_gap);
 
@@ -213,19 +223,28 @@ impl Topics {
                 (true, false) => Offerer::Publisher,
                 (true, true) => Offerer::LonePublisher,
             };
+            if now >= due.next_for_wards {
+                due.next_for_wards = now + SLOW_GAP;
+                for_wards.push(Part::Head(head.clone()));
+            }
             heads.push(Part::Head(head));
         }
         if heads.is_empty() {
             return;
         }
         // In a small cluster, every member learns of the publisher before it learns of a relay.
-        let count = if begins_flow && cx.live() <= FOLLOWERS_MAX {
+        let count = if is_spared {
+            1
+        } else if begins_flow && cx.live() <= FOLLOWERS_MAX {
             FOLLOWERS_MAX
         } else {
             TARGETS
         };
         for target in cx.choose_capable(count, Capabilities::FEEDS) {
             send_parts(cx, &target, &heads);
+        }
+        for ward in cx.wards().iter().flat_map(|wards| wards.all()) {
+            send_parts(cx, ward, &for_wards);
         }
         self.feeds.wake_within(cx, gap);
     }

@@ -7,13 +7,15 @@ use thane::calls::{CallError, ROSTER_SERVICE};
 use thane::sync::lock;
 use thane::{Error, Node};
 use thane_wire::wire;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::state::{Cursor, PEERS};
 use super::{Roster, hour};
 use crate::operations::doctor::{random_peers, some_peers};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after a round is at least this many times as long as the round, which spares a slow line.
+const PAUSE_FACTOR: u32 = 4;
 
 impl Roster {
     pub(super) async fn serve(&self, node: &Node) {
@@ -29,6 +31,7 @@ impl Roster {
     pub(super) async fn copy_regularly(&self, node: &Node) -> ! {
         loop {
             let peers = random_peers(node, PEERS).await;
+            let began = Instant::now();
             let mut has_copied = false;
             // One at a time, because the first copy usually leaves nothing for the others.
             for peer in &peers {
@@ -39,7 +42,7 @@ impl Roster {
                 }
             }
             let interval = lock(&self.0).end_round(has_copied);
-            sleep(interval).await;
+            sleep(interval.max(PAUSE_FACTOR * began.elapsed())).await;
         }
     }
 
@@ -57,7 +60,14 @@ impl Roster {
         let mut next = Some(Cursor::default());
         while let Some(cursor) = next {
             let request = wire::encode(&lock(&self.0).request(cursor));
-            let response = match node.call(peer, ROSTER_SERVICE, request, TIMEOUT).await {
+            let call = node.call_patiently(
+                ROSTER_SERVICE,
+                peer,
+                ROSTER_SERVICE,
+                request.into(),
+                TIMEOUT,
+            );
+            let response = match call.await {
                 // An earlier release has no roster to copy.
                 Err(CallError::NoService(_)) => break,
                 response => response?,

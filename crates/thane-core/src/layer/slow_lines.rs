@@ -1,0 +1,78 @@
+//! The part of the [`LayerContext`] with which the built-in layers spare
+//! [slow lines](crate::context::slow_lines).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::LayerContext;
+use super::registry::frame;
+use crate::context::slow_lines::{Wards, is_slow};
+use crate::membership::capabilities::Capabilities;
+use crate::membership::entry::Entry;
+
+impl LayerContext<'_> {
+    /// Whether this node's line is slow, and other members can gossip in its place.
+    pub(crate) fn is_spared(&mut self) -> bool {
+        self.cx.is_own_line_slow() && self.wards().is_some_and(|wards| wards.has_fast_peer)
+    }
+
+    /// Whether this node should send each rumor to few members. Each of them may respond with a
+    /// handshake.
+    pub(crate) fn sends_sparingly(&mut self) -> bool {
+        self.is_spared() || self.cx.starts_slowly() || self.cx.has_queue()
+    }
+
+    /// The slow members that this node looks after, or `None` if no line is slow.
+    pub(crate) fn wards(&mut self) -> Option<Arc<Wards>> {
+        self.cx.wards(self.number)
+    }
+
+    /// The round trip that a request to this member must be allowed.
+    pub(crate) fn round_trip_to(&self, name: &str) -> Duration {
+        self.cx.round_trip_to(name)
+    }
+
+    /// Like [`LayerContext::choose`], but leaves out the members on slow lines, unless all are slow.
+    pub(crate) fn choose_fast(&mut self, count: usize) -> Vec<Arc<str>> {
+        if self.wards().is_some_and(|wards| wards.has_fast_peer) {
+            self.choose_capable(count, Capabilities::NONE)
+        } else {
+            self.choose(count)
+        }
+    }
+
+    /// Chooses among the reachable members with a capability. Members on slow lines are left out,
+    /// unless all are slow.
+    pub(crate) fn choose_capable(
+        &mut self,
+        count: usize,
+        capability: Capabilities,
+    ) -> Vec<Arc<str>> {
+        let spares = self.wards().is_some_and(|wards| wards.has_fast_peer);
+        let is_listener = self.is_reachable_listener();
+        let is_wanted = |id, entry: &Entry| {
+            entry.abilities.has(capability) && is_listener(id, entry) && !(spares && is_slow(entry))
+        };
+        let chosen = self.cx.choose_with_keys(count, is_wanted);
+        chosen
+            .into_iter()
+            .map(|id| self.cx.table[id].name.clone())
+            .collect()
+    }
+
+    /// Sends a packet whose loss a comparison would repair. It is dropped if the member is gone, if
+    /// this input has used up its packets, or if it would fill a slow line.
+    pub(crate) fn send_if_room(&mut self, to: &str, message: &[u8]) {
+        let Ok(id) = self.listener(to) else {
+            return;
+        };
+        if !self.cx.is_own_line_slow() && !self.cx.has_slow_line(id) {
+            _ = self.send(to, message);
+        } else if message.len() <= self.room() && self.cx.fits_slow_line(id, message.len()) {
+            // The rate bounds these packets, and a sponsor may have more wards than one input allows.
+            let addr = self.cx.table[id].reached_at();
+            self.cx
+                .send_to_member(id, addr, &[frame(self.number, message)]);
+        }
+    }
+}

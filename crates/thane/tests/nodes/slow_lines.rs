@@ -1,0 +1,208 @@
+//! Members on slow and metered lines, in virtual time. `cargo xtask simulate` has whole agents.
+
+use std::time::Duration;
+
+use thane::testing::{Line, Network};
+use thane::{Builder, Node, Profile, Status};
+use thane_test_support::poll_async;
+use tokio::io::{self, AsyncReadExt as _};
+use tokio::time::{Instant, sleep};
+
+use super::external::Disk;
+use super::status;
+
+const SECOND: Duration = Duration::from_secs(1);
+const SLOWEST: Line = Line::kilobits(64).queue(Duration::from_secs(3));
+
+fn builder(net: &Network, name: &str) -> Builder {
+    Node::builder()
+        .name(name)
+        .test_network(net)
+        .kv(true)
+        .seeds(["n0"])
+}
+
+/// Starts `n0`, `n1` and so on, and waits until they are idle.
+async fn cluster(size: usize, builder: impl Fn(&str) -> Builder) -> Vec<Node> {
+    let mut nodes = Vec::new();
+    for number in 0..size {
+        nodes.push(builder(&format!("n{number}")).start().await.unwrap());
+    }
+    sleep(90 * SECOND).await;
+    nodes
+}
+
+/// Returns how long it took until the condition held.
+async fn time_until(what: &str, mut condition: impl AsyncFnMut() -> bool) -> Duration {
+    let began = Instant::now();
+    let outcome = poll_async(600 * SECOND, async || {
+        condition().await.then_some(()).ok_or(())
+    })
+    .await;
+    assert!(outcome.is_ok(), "timed out waiting until {what}");
+    began.elapsed()
+}
+
+/// Bytes that do not compress.
+fn noise(seed: u32, length: usize) -> Vec<u8> {
+    let step = |state: &u64| {
+        Some(
+            state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1),
+        )
+    };
+    let states = std::iter::successors(Some(u64::from(seed)), step).skip(2);
+    states
+        .map(|state| (state >> 56) as u8)
+        .take(length)
+        .collect()
+}
+
+async fn refutations(node: &Node) -> u64 {
+    node.counters().await.refutations
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_value_takes_as_long_as_the_line_needs_and_delays_no_probe() {
+    let net = Network::new(1);
+    let nodes = cluster(5, |name| builder(&net, name)).await;
+    net.set_line("n4", SLOWEST);
+    // The line carries this in 40 s.
+    nodes[0]
+        .kv()
+        .put("prices", noise(1, 300_000))
+        .await
+        .unwrap();
+
+    let has_value = async || nodes[4].kv().get("prices").is_some();
+    let time = time_until("the value has arrived", has_value).await;
+    assert!(time < 70 * SECOND, "{time:?}");
+    assert_eq!(refutations(&nodes[4]).await, 0);
+    assert_eq!(net.usage("n4").packets_dropped, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_whose_line_is_full_gets_each_write_once_and_is_still_found_dead() {
+    let net = Network::new(1);
+    let nodes = cluster(6, |name| builder(&net, name)).await;
+    net.set_line("n5", SLOWEST);
+    let write = async |numbers: std::ops::Range<u32>| {
+        for number in numbers {
+            let key = format!("key/{number}");
+            nodes[0].kv().put(&key, noise(number, 100)).await.unwrap();
+            assert_eq!(status(&nodes[0], "n5").await, Some(Status::Alive));
+            sleep(SECOND / 10).await;
+        }
+    };
+    write(0..200).await;
+    assert!(nodes[5].line_report().await.is_slow);
+    let before = net.usage("n5");
+    write(200..500).await;
+    let bytes_per_write = (net.usage("n5") - before).bytes_received / 300;
+    assert!(bytes_per_write < 450, "{bytes_per_write}");
+
+    let has_all = async || nodes[5].kv().list("key/").count() == 500;
+    assert!(time_until("all keys have arrived", has_all).await < 10 * SECOND);
+    nodes[5].kv().put("own", "value").await.unwrap();
+    let has_spread = async || nodes.iter().all(|node| node.kv().get("own").is_some());
+    assert!(time_until("its own write has spread", has_spread).await < 2 * SECOND);
+
+    net.partition(["n5"], ["n0", "n1", "n2", "n3", "n4"]);
+    let has_failed = async || status(&nodes[0], "n5").await == Some(Status::Failed);
+    assert!(time_until("the silent member has failed", has_failed).await < 30 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_queue_of_another_program_is_reported_as_such() {
+    let net = Network::new(1);
+    let nodes = cluster(4, |name| builder(&net, name).profile(Profile::Wan)).await;
+    net.set_line("n3", Line::kilobits(256).queue(3 * SECOND));
+    assert_eq!(nodes[3].line_report().await.foreign_queue, None);
+
+    let listener = net.listen("n3", 9000).unwrap();
+    let mut source = net.connect("n0", "n3", 9000).await.unwrap();
+    let (mut sink, _) = listener.accept().await;
+    tokio::spawn(async move { io::copy(&mut sink, &mut io::sink()).await });
+    tokio::spawn(async move { io::copy(&mut io::repeat(0).take(u64::MAX), &mut source).await });
+    sleep(60 * SECOND).await;
+
+    let report = nodes[3].line_report().await;
+    assert!(
+        report.foreign_queue > Some(SECOND) && !report.is_slow,
+        "{report:?}"
+    );
+    assert_eq!(nodes[0].line_report().await.foreign_queue, None);
+    assert_eq!(status(&nodes[0], "n3").await, Some(Status::Alive));
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_wan_only_the_writes_of_other_members_wait_for_the_disk() {
+    let net = Network::new(1);
+    let with_disk = |name: &str| {
+        builder(&net, name)
+            .profile(Profile::Wan)
+            .storage(Disk::default())
+    };
+    let nodes = cluster(2, with_disk).await;
+    let commits_during = async |writer: &Node| {
+        let before = net.usage("n1");
+        for number in 0..30 {
+            writer.kv().put("key", noise(number, 100)).await.unwrap();
+            sleep(SECOND).await;
+        }
+        sleep(10 * SECOND).await;
+        (net.usage("n1") - before).commits
+    };
+    let commits = commits_during(&nodes[0]).await;
+    assert!((3..=4).contains(&commits), "{commits}");
+    assert!(commits_during(&nodes[1]).await >= 30);
+    let _watch = nodes[1].kv().watch("key").unwrap();
+    assert!(commits_during(&nodes[0]).await >= 30);
+}
+
+/// `n0` is the data center, and every other node is a site.
+fn site(net: &Network, name: &str) -> Builder {
+    builder(net, name).profile(Profile::Wan).cell(name)
+}
+
+async fn time_to_share(writer: &Node, key: &str, readers: &[Node]) -> Duration {
+    writer.shared().put(key, "value").await.unwrap();
+    let has_spread = async || readers.iter().all(|node| node.shared().get(key).is_some());
+    time_until("every site has the key", has_spread).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn sites_with_wan_share_keys_and_deletions_over_lasting_connections() {
+    let net = Network::new(1);
+    let nodes = cluster(6, |name| site(&net, name)).await;
+    let before = net.usage("n3");
+    assert!(time_to_share(&nodes[0], "down", &nodes).await < 2 * SECOND);
+    assert!(time_to_share(&nodes[3], "up", &nodes).await < 2 * SECOND);
+    for (writer, key) in [(0, "up"), (3, "down")] {
+        nodes[writer].shared().delete(key).await.unwrap();
+        let is_gone = async || nodes.iter().all(|node| node.shared().get(key).is_none());
+        let time = time_until("the key is gone", is_gone).await;
+        assert!(time < 5 * SECOND, "{key}: {time:?}");
+    }
+    sleep(600 * SECOND).await;
+    // The data center still compares with one random cell per minute.
+    assert!((net.usage("n3") - before).connections <= 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sites_with_wan_share_keys_while_the_data_center_is_gone_and_after_its_rebuild() {
+    let net = Network::new(1);
+    let nodes = cluster(6, |name| site(&net, name)).await;
+    let sites = &nodes[1..];
+    net.partition(["n0"], ["n1", "n2", "n3", "n4", "n5"]);
+    assert!(time_to_share(&nodes[3], "outage", sites).await < 10 * SECOND);
+
+    net.heal();
+    let rebuilt = net
+        .restart("n0", async || site(&net, "n0").start().await.unwrap())
+        .await;
+    let has_key = async || rebuilt.shared().get("outage").is_some();
+    assert!(time_until("the data center has the key", has_key).await < 10 * SECOND);
+    assert!(time_to_share(&rebuilt, "back", sites).await < 10 * SECOND);
+}
