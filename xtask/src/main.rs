@@ -167,6 +167,12 @@ Usage: cargo xtask TASK [OPTIONS]
              --seconds N         duration of the measurement (30)
              --program PATH      use this binary instead of the release build
 
+  bench edge
+           Measures the bytes on a device's line and disk with the `wan` profile, next to Serf and Consul. Fails if a target is
+           missed. Has the same requirements as bench, and installs VDE to delay packets.
+             --seconds N         duration of each measurement (180)
+             --program PATH      use this binary instead of the release build
+
   bench migrate
            Copies keys from real Consul to a Thane voter with `thane migrate consul-data`, and with `consul kv export` and `import`.
              --keys N            number of keys (100000)
@@ -257,9 +263,10 @@ Usage: cargo xtask TASK [OPTIONS]
              --from N            the first seed (0)
              --twice             run each seed in two processes, and fail if the runs differ
              --keep-going        continue after a failure
+             --lines             put shops on slow lines instead, and check their traffic, data and locks
              --jobs N            number of seeds that run concurrently (one per core)
 
-  simulate seed N
+  simulate seed N [--lines]
            Repeats one seed, prints its faults and commands, and writes the agents' log and the clients' history to target/simulate.
 
   simulate budgets [PART...]

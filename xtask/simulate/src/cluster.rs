@@ -44,6 +44,8 @@ pub(crate) struct Plan {
     pub(crate) spares: usize,
     /// Additional flags of every agent.
     pub(crate) flags: Vec<String>,
+    /// Whether each host after the voters is the gateway of its own cell.
+    pub(crate) has_cells: bool,
 }
 
 impl Plan {
@@ -122,18 +124,29 @@ impl Cluster {
                 format!("-node={name}"),
                 format!("-data-dir={}", text(&data)),
             ];
-            Host {
+            let mut arguments = [&arguments[..], &plan.flags].concat();
+            if plan.has_cells {
+                let settings = if voters.contains(name) {
+                    "cell = \"dc\"".to_owned()
+                } else {
+                    format!("cell = \"{name}\"\ncell_gateway = true\nvoters = []\nkv = \"store\"")
+                };
+                let path = files.join(format!("{name}-cell.toml"));
+                fs::write(&path, settings)?;
+                arguments.push(format!("-config-file={}", text(&path)));
+            }
+            Ok(Host {
                 name: name.clone(),
-                arguments: [&arguments[..], &plan.flags].concat(),
+                arguments,
                 data,
                 agent: Mutex::default(),
                 starts: AtomicU32::new(0),
                 refuses_clients: AtomicBool::new(false),
-            }
+            })
         };
         Ok(Arc::new(Self {
             net: world.net.clone(),
-            hosts: plan.names.iter().map(host).collect(),
+            hosts: plan.names.iter().map(host).collect::<Result<_>>()?,
             token: token.context("`env` has no token")?.to_owned(),
             files,
         }))

@@ -13,6 +13,7 @@ mod budgets;
 mod child;
 mod cluster;
 mod log;
+mod shops;
 mod sweep;
 mod world;
 

@@ -1,6 +1,8 @@
 //! The sweep: one seed after another, each with five agents, overlapping faults and an operator.
+//! With `--lines`, each seed has shops on [slow lines](lines) instead.
 
 mod faults;
+mod lines;
 mod procedures;
 mod restore;
 mod revoke;
@@ -19,6 +21,7 @@ use xtask::{Outcome, arguments::Arguments, process::target_folder};
 
 /// Maximum number of violations that are printed for a seed. A single bug tends to cause many.
 const PRINTED_MAX: usize = 4;
+const LINES: &str = "--lines";
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let first: u64 = arguments.value("--from", 0)?;
@@ -27,6 +30,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let count = arguments.value("--seeds", if has_time_limit { usize::MAX } else { 200 })?;
     let jobs = child::jobs(&mut arguments)?;
     let repeats = arguments.flag("--twice");
+    let kind = arguments.flag(LINES).then_some(LINES);
     let keeps_going = arguments.flag("--keep-going");
     arguments.finish()?;
     ensure!(
@@ -41,7 +45,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         .take(count)
         .take_while(|_| is_in_time() && (keeps_going || !has_failed.load(Ordering::Relaxed)));
     let mut totals = Totals::default();
-    let work = |seed: &u64| run_in_child(*seed, repeats);
+    let work = |seed: &u64| run_in_child(*seed, kind, repeats);
     child::for_each(seeds, jobs, work, |seed, result| {
         let violations = match result {
             Ok(result) => totals.add(&result),
@@ -51,7 +55,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
             println!("ok      seed {seed}");
         } else {
             has_failed.store(true, Ordering::Relaxed);
-            println!("FAILED  seed {seed}; repeat it with: cargo xtask simulate seed {seed}");
+            let command = command_for(seed, kind).join(" ");
+            println!("FAILED  seed {seed}; repeat it with: cargo xtask simulate {command}");
             for violation in violations.iter().take(PRINTED_MAX) {
                 println!("          {violation}");
             }
@@ -61,8 +66,17 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(Outcome::held_if(!has_failed.into_inner()))
 }
 
-fn run_in_child(seed: u64, repeats: bool) -> Result<Value> {
-    let run = || child::run(&["seed", &seed.to_string()]);
+/// The arguments that run one seed of a kind of sweep.
+fn command_for(seed: u64, kind: Option<&str>) -> Vec<String> {
+    let mut command = vec!["seed".to_owned(), seed.to_string()];
+    command.extend(kind.map(str::to_owned));
+    command
+}
+
+fn run_in_child(seed: u64, kind: Option<&str>, repeats: bool) -> Result<Value> {
+    let command = command_for(seed, kind);
+    let command: Vec<_> = command.iter().map(String::as_str).collect();
+    let run = || child::run(&command);
     let result = run()?;
     ensure!(
         !repeats || run()?["digest"] == result["digest"],
@@ -108,6 +122,7 @@ impl Totals {
 /// Runs one seed in this process.
 pub(crate) fn run_one(mut arguments: Arguments) -> Result<Outcome> {
     let is_child = arguments.flag(child::JSON);
+    let has_lines = arguments.flag(LINES);
     let seed = arguments.word().and_then(|word| word.parse::<u64>().ok());
     let seed = seed.context("name a seed, which is a number from 0 up")?;
     arguments.finish()?;
@@ -116,7 +131,11 @@ pub(crate) fn run_one(mut arguments: Arguments) -> Result<Outcome> {
 
     let wanted_log = (!is_child).then(|| log.clone());
     let report = world::run(seed, wanted_log, async move |world| {
-        run::seed(world, seed).await
+        if has_lines {
+            Box::pin(lines::seed(world, seed)).await
+        } else {
+            Box::pin(run::seed(world, seed)).await
+        }
     })?;
     let Report {
         story,
@@ -136,12 +155,14 @@ pub(crate) fn run_one(mut arguments: Arguments) -> Result<Outcome> {
         });
         println!("{result}");
     } else {
-        let history_file = log.with_extension("history");
-        std::fs::write(&history_file, history)?;
-        println!("==> the procedure is {:?}", Procedure::for_seed(seed));
         println!("{}", story.join("\n"));
         println!("==> the agents' log is {}", log.display());
-        println!("==> the clients' history is {}", history_file.display());
+        if !has_lines {
+            let history_file = log.with_extension("history");
+            std::fs::write(&history_file, history)?;
+            println!("==> the clients' history is {}", history_file.display());
+            println!("==> the procedure is {:?}", Procedure::for_seed(seed));
+        }
         xtask_workload::checks::report(&format!("seed {seed}, run {digest:016x}"), &violations);
     }
     Ok(Outcome::held_if(violations.is_empty()))

@@ -6,23 +6,27 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, Plan, Stop, persist},
+    shops::{
+        Download, Job, SECOND, WAN, boot, count_failures, idle, letters, publish_steadily, put,
+        steadily, traffic, wait_for_store, watch, watch_all, with_shops,
+    },
     world::World,
 };
 use anyhow::{Context as _, Result, ensure};
-use http::Method;
-use serde_json::Value;
-use std::{ops::Range, pin::Pin, sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 use thane::testing::Line;
-use thane_sim::SimRng;
 use tokio::{
-    io::{self, AsyncReadExt as _},
     task::JoinSet,
-    time::{Instant, sleep, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep, timeout},
 };
-use xtask_workload::{flood::incompressible, voters::VOTERS};
+use xtask_workload::{
+    flood::{Flood, Load, incompressible},
+    voters::{VOTERS, status},
+};
 
-const WAN: &str = "-profile=wan";
-const SECOND: Duration = Duration::from_secs(1);
+const MILLISECOND: Duration = Duration::from_millis(1);
+/// The slowest line that the manual promises to support.
+const SLOWEST: Line = Line::kilobits(64).queue(Duration::from_secs(3));
 
 struct Scenario {
     name: &'static str,
@@ -37,20 +41,90 @@ struct Scenario {
 
 type Measuring = Pin<Box<dyn Future<Output = Result<f64>>>>;
 
-const SCENARIOS: [Scenario; 7] = [
+const SCENARIOS: [Scenario; 17] = [
     Scenario {
         name: "idle-device",
         unit: "bytes-per-second",
+        goal: 150.0,
+        noise: 0.0,
+        run: |world| Box::pin(idle_device(world, Line::LAN)),
+    },
+    Scenario {
+        name: "idle-mobile",
+        unit: "bytes-per-second",
         goal: 200.0,
         noise: 0.0,
-        run: |world| Box::pin(idle_device(world)),
+        run: |world| Box::pin(idle_mobile(world)),
+    },
+    Scenario {
+        name: "idle-watcher",
+        unit: "bytes-per-second",
+        goal: 350.0,
+        noise: 0.0,
+        run: |world| Box::pin(idle_watcher(world)),
+    },
+    Scenario {
+        name: "idle-gateway",
+        unit: "bytes-per-second",
+        goal: 300.0,
+        noise: 0.0,
+        run: |world| Box::pin(idle_gateway(world)),
     },
     Scenario {
         name: "store-write",
         unit: "bytes",
-        goal: 2200.0,
+        goal: 2000.0,
         noise: 0.0,
         run: |world| Box::pin(store_write(world)),
+    },
+    Scenario {
+        name: "store-wear",
+        unit: "commits-per-write",
+        goal: 0.25,
+        noise: 0.0,
+        run: |world| Box::pin(store_wear(world)),
+    },
+    Scenario {
+        name: "shared-key",
+        unit: "bytes",
+        goal: 3000.0,
+        noise: 0.0,
+        run: |world| Box::pin(shared_key(world)),
+    },
+    Scenario {
+        name: "store-catch-up",
+        unit: "seconds",
+        goal: 120.0,
+        noise: 10.0,
+        run: |world| Box::pin(store_catch_up(world)),
+    },
+    Scenario {
+        name: "busy-topic",
+        unit: "failures",
+        goal: 0.0,
+        noise: 0.0,
+        run: |world| Box::pin(busy_topic(world)),
+    },
+    Scenario {
+        name: "busy-store",
+        unit: "failures",
+        goal: 0.0,
+        noise: 0.0,
+        run: |world| Box::pin(busy_store(world)),
+    },
+    Scenario {
+        name: "slow-voter",
+        unit: "failures",
+        goal: 0.0,
+        noise: 0.0,
+        run: |world| Box::pin(slow_voter(world)),
+    },
+    Scenario {
+        name: "slow-election",
+        unit: "lost-locks",
+        goal: 0.0,
+        noise: 0.0,
+        run: |world| Box::pin(slow_election(world)),
     },
     Scenario {
         name: "unused-keys",
@@ -117,87 +191,209 @@ pub(super) async fn measure(world: &World, name: &str) -> Result<Vec<Reading>> {
     }])
 }
 
-/// Three voters, and this many shops.
-fn with_shops(count: usize) -> Plan {
-    let voters = ["a", "b", "c"].map(str::to_owned);
-    Plan::of(
-        voters
-            .into_iter()
-            .chain((0..count).map(|n| format!("shop-{n}"))),
-    )
+/// The traffic of a device on which nothing uses keys or locks.
+async fn idle_device(world: World, line: Line) -> Result<f64> {
+    let cluster = boot(&world, &with_shops(3).flag(WAN)).await?;
+    (VOTERS..cluster.size()).for_each(|shop| cluster.set_line(shop, line));
+    idle_rate(&cluster).await
 }
 
-async fn boot(world: &World, plan: &Plan) -> Result<Arc<Cluster>> {
-    let cluster = Cluster::init(world, plan)?;
-    cluster.boot(cluster.size()).await?;
+/// The same, with round trips of 80 to 400 ms to the data center.
+async fn idle_mobile(world: World) -> Result<f64> {
+    let line = Line::kilobits(2000).delay(40 * MILLISECOND);
+    idle_device(world, line.jitter(160 * MILLISECOND)).await
+}
+
+/// The traffic of a device that watches a consistent key which never changes.
+async fn idle_watcher(world: World) -> Result<f64> {
+    let cluster = boot(&world, &with_shops(3).flag(WAN)).await?;
+    let _watchers: JoinSet<_> = (VOTERS..cluster.size())
+        .map(|shop| watch(cluster.agent(shop), "/v1/kv/ready?wait=5m"))
+        .collect();
+    idle_rate(&cluster).await
+}
+
+/// The traffic of a site that is a cell of one gateway.
+async fn idle_gateway(world: World) -> Result<f64> {
+    idle_rate(&boot_fleet(&world).await?).await
+}
+
+/// The mean traffic of a shop, once the work that follows a start is done.
+async fn idle_rate(cluster: &Arc<Cluster>) -> Result<f64> {
+    const WINDOW: Duration = Duration::from_secs(600);
+
+    sleep(120 * SECOND).await;
+    let bytes = traffic(cluster, VOTERS..cluster.size(), idle(WINDOW)).await?;
+    Ok(bytes / WINDOW.as_secs_f64())
+}
+
+/// Starts a data center, and five sites that are a cell each.
+async fn boot_fleet(world: &World) -> Result<Arc<Cluster>> {
+    let plan = Plan {
+        has_cells: true,
+        ..with_shops(5).flag(WAN)
+    };
+    let cluster = Cluster::init(world, &plan)?;
+    cluster.boot(VOTERS).await?;
+    for site in VOTERS..cluster.size() {
+        cluster.start(site).await?;
+        sleep(SECOND / 7).await;
+    }
     Ok(cluster)
 }
 
-/// The mean number of bytes on the lines of these hosts while the work runs.
-async fn traffic(
-    cluster: &Cluster,
-    hosts: Range<usize>,
-    work: impl Future<Output = Result<()>>,
-) -> Result<f64> {
-    let total = || {
-        hosts
-            .clone()
-            .map(|host| cluster.usage(host).bytes())
-            .sum::<u64>()
+/// The number of writes whose mean cost is measured.
+const WRITES: u32 = 60;
+
+/// Writes 100 bytes to one of five keys below this path, once per period.
+async fn write_steadily(
+    cluster: &Arc<Cluster>,
+    path: &str,
+    period: Duration,
+    count: u32,
+) -> Result<()> {
+    let write = async |number: u32| {
+        put(
+            cluster,
+            &format!("{path}/{}", number % 5),
+            letters(number, 100),
+        )
+        .await
     };
-    let before = total();
-    work.await?;
-    Ok((total() - before) as f64 / hosts.len() as f64)
+    steadily(period, count, write).await
 }
 
-async fn idle(time: Duration) -> Result<()> {
-    sleep(time).await;
-    Ok(())
-}
-
-async fn put(cluster: &Arc<Cluster>, path: &str, value: Vec<u8>) -> Result<()> {
-    let attempt = || async {
-        let mut http = cluster.agent(0).http().await?;
-        let response = http.send(Method::PUT, path, value.clone()).await?;
-        ensure!(response.status.is_success(), "{:?}", response.text());
-        Ok(())
-    };
-    persist("the first voter accepts a write", attempt).await
-}
-
-/// The traffic of a device on which nothing uses keys or locks.
-async fn idle_device(world: World) -> Result<f64> {
-    let cluster = boot(&world, &with_shops(3).flag(WAN)).await?;
-    sleep(70 * SECOND).await;
-    // A new agent still has some work to do, so the quietest period counts.
-    let mut lowest = f64::MAX;
-    for _ in 0..4 {
-        let bytes = traffic(&cluster, VOTERS..cluster.size(), idle(30 * SECOND)).await?;
-        lowest = lowest.min(bytes / 30.0);
-    }
-    Ok(lowest)
-}
-
-/// The traffic that a write of 100 bytes to the store causes on each device's line.
-async fn store_write(world: World) -> Result<f64> {
-    const WRITES: u32 = 40;
-
-    let cluster = boot(&world, &with_shops(7).flag(WAN)).await?;
+/// The traffic that one of these writes adds to each shop's line.
+async fn write_cost(cluster: &Arc<Cluster>, path: &str, period: Duration) -> Result<f64> {
     let shops = VOTERS..cluster.size();
+    sleep(120 * SECOND).await;
+    let quiet = traffic(cluster, shops.clone(), idle(WRITES * period)).await?;
+    let writes = write_steadily(cluster, path, period, WRITES);
+    Ok((traffic(cluster, shops, writes).await? - quiet) / f64::from(WRITES))
+}
+
+/// The traffic that a write to the store causes on each device's line.
+async fn store_write(world: World) -> Result<f64> {
+    let cluster = boot(&world, &with_shops(7).flag(WAN)).await?;
+    write_cost(&cluster, "/v1/thane/kv/load", SECOND).await
+}
+
+/// The writes to a device's disk for each write to the store. Each one wears a page of 4 kB.
+async fn store_wear(world: World) -> Result<f64> {
+    let cluster = boot(&world, &with_shops(3).flag(WAN)).await?;
     sleep(20 * SECOND).await;
-    let quiet = traffic(&cluster, shops.clone(), idle(WRITES * SECOND)).await?;
-    let writes = async {
-        let began = Instant::now();
-        let mut rng = SimRng::new(0, "values", 0);
-        for number in 0..WRITES {
-            let letters = (0..100).map(|_| b'0' + rng.below(64) as u8);
-            let path = format!("/v1/thane/kv/load/{}", number % 5);
-            put(&cluster, &path, letters.collect()).await?;
-            sleep_until(began + (number + 1) * SECOND).await;
-        }
-        Ok(())
+    let before = cluster.usage(VOTERS);
+    write_steadily(&cluster, "/v1/thane/kv/load", SECOND, WRITES).await?;
+    Ok((cluster.usage(VOTERS) - before).commits as f64 / f64::from(WRITES))
+}
+
+/// The traffic that a change of a shared key causes on each site's line.
+async fn shared_key(world: World) -> Result<f64> {
+    let cluster = boot_fleet(&world).await?;
+    let cost = write_cost(&cluster, "/v1/thane/shared/load", 10 * SECOND).await?;
+    let mut http = cluster.agent(VOTERS).http().await?;
+    let value = http
+        .get(&format!("/v1/thane/shared/load/{}?raw", (WRITES - 1) % 5))
+        .await?;
+    ensure!(
+        value.body == letters(WRITES - 1, 100),
+        "a site lacks the last change"
+    );
+    Ok(cost)
+}
+
+/// The time until a restarted device has 300 kB of the store, which its line carries in 40 s.
+async fn store_catch_up(world: World) -> Result<f64> {
+    const KEYS: u32 = 300;
+
+    let cluster = boot(&world, &with_shops(3)).await?;
+    let device = VOTERS;
+    cluster.stop(device, Stop::Terminate).await?;
+    for number in 0..KEYS {
+        let path = format!("/v1/thane/kv/prices/{number}");
+        put(&cluster, &path, letters(number, 1000)).await?;
+    }
+    cluster.set_line(device, SLOWEST);
+    sleep(5 * SECOND).await;
+    let began = Instant::now();
+    cluster.start(device).await?;
+    wait_for_store(&cluster, device, KEYS).await?;
+    Ok(began.elapsed().as_secs_f64())
+}
+
+/// The failures of members and of a job on a slow host, while the load runs.
+async fn failures_under_load(
+    world: World,
+    slow_host: usize,
+    load: impl AsyncFnOnce(&Arc<Cluster>) -> Result<()>,
+) -> Result<f64> {
+    let cluster = boot(&world, &with_shops(3)).await?;
+    let job = Job::start(&cluster, slow_host, Job::LEASE).await?;
+    sleep(5 * SECOND).await;
+    cluster.set_line(slow_host, SLOWEST);
+    sleep(10 * SECOND).await;
+    let work = async {
+        load(&cluster).await?;
+        idle(10 * SECOND).await
     };
-    Ok((traffic(&cluster, shops, writes).await? - quiet) / f64::from(WRITES))
+    let failures = count_failures(&cluster, work).await?;
+    Ok(f64::from(failures + u32::from(job.has_stopped())))
+}
+
+/// Ten messages of 100 bytes a second, which is an eighth of what the device's line carries.
+async fn busy_topic(world: World) -> Result<f64> {
+    let load = async |cluster: &Arc<Cluster>| publish_steadily(cluster, 60 * SECOND).await;
+    failures_under_load(world, VOTERS, load).await
+}
+
+/// The same load on the store.
+async fn busy_store(world: World) -> Result<f64> {
+    let load = async |cluster: &Arc<Cluster>| {
+        write_steadily(cluster, "/v1/thane/kv/load", SECOND / 10, 600).await
+    };
+    failures_under_load(world, VOTERS, load).await
+}
+
+/// The same load on the consistent keys, with a voter on the slow line.
+async fn slow_voter(world: World) -> Result<f64> {
+    let load = async |cluster: &Arc<Cluster>| {
+        write_steadily(cluster, "/v1/kv/load", SECOND / 10, 600).await
+    };
+    failures_under_load(world, VOTERS - 1, load).await
+}
+
+/// Whether a job loses a short lease in three elections, while its agent downloads large values for a
+/// watcher.
+async fn slow_election(world: World) -> Result<f64> {
+    const LEASE: Duration = Duration::from_secs(6);
+    const LOAD: Load = Load {
+        writers: 1,
+        value_bytes: 200_000,
+        pause: Duration::from_secs(2),
+    };
+
+    let cluster = boot(&world, &with_shops(2)).await?;
+    let device = VOTERS;
+    let job = Job::start(&cluster, device, LEASE).await?;
+    let _flood = Flood::start(&cluster.agent(device + 1), LOAD);
+    let _watcher = JoinSet::from_iter([watch_all(cluster.agent(device))]);
+    cluster.set_line(device, Line::kilobits(256).queue(3 * SECOND));
+    for _ in 0..3 {
+        sleep(10 * SECOND).await;
+        let find_leader = || async {
+            let status = status(&cluster.agent(0)).await?;
+            let leads = |host: &usize| {
+                let mut voters = status.iter();
+                voters.any(|it| it.member == cluster.name(*host) && it.state == "leads")
+            };
+            (0..VOTERS).find(leads).context("no voter leads")
+        };
+        let leader = persist("the voters have a leader", find_leader).await?;
+        cluster.stop(leader, Stop::Terminate).await?;
+        cluster.start(leader).await?;
+        sleep(40 * SECOND).await;
+    }
+    Ok(f64::from(u8::from(job.has_stopped())))
 }
 
 /// The traffic of a device that starts while the voters hold 8 MB of keys, which it never reads.
@@ -243,58 +439,14 @@ async fn slow_load(world: World) -> Result<f64> {
 
 /// Whether a job loses its lock while another program's download queues 3 s on its line.
 async fn download(world: World) -> Result<f64> {
-    const LEASE: Duration = Duration::from_secs(15);
-    const PORT: u16 = 9000;
-
     let cluster = boot(&world, &with_shops(1).flag(WAN)).await?;
     let device = VOTERS;
-    let mut http = cluster.agent(device).http().await?;
-    let opened = http
-        .send(Method::POST, "/v1/thane/sessions?lease=15s", "")
-        .await?;
-    let opened: Value = serde_json::from_slice(&opened.body)?;
-    let session = opened["id"].as_str().context("the session has no ID")?;
-    let acquire = format!("/v1/thane/locks/till?session={session}");
-    http.send(Method::PUT, &acquire, "").await?.text()?;
+    let job = Job::start(&cluster, device, Job::LEASE).await?;
     cluster.set_line(device, Line::kilobits(256).queue(3 * SECOND));
-
-    let net = &cluster.net;
-    let listener = net.listen(cluster.name(device), PORT)?;
-    let mut source = net
-        .connect(cluster.name(0), cluster.name(device), PORT)
-        .await?;
-    let (mut sink, _) = listener.accept().await;
-    let mut programs = JoinSet::new();
-    programs.spawn(async move { io::copy(&mut sink, &mut io::sink()).await });
-    programs.spawn(async move {
-        sleep(10 * SECOND).await;
-        io::copy(&mut io::repeat(0).take(u64::MAX), &mut source).await
-    });
-
-    // The holder stops after two thirds of its lease without a renewal, as the clients do.
-    let end = Instant::now() + 70 * SECOND;
-    let path = format!("/v1/thane/sessions/{session}");
-    let mut renewed = Instant::now();
-    while Instant::now() < end {
-        sleep_until(renewed + LEASE / 5).await;
-        let renew = || async {
-            let sent = Instant::now();
-            let mut http = cluster.agent(device).http().await?;
-            let status = http.send(Method::PUT, &path, "").await?.status;
-            ensure!(status.is_success(), "the renewal returned {status}");
-            Ok(sent)
-        };
-        match timeout_at(
-            renewed + LEASE * 2 / 3,
-            persist("a renewal succeeds", renew),
-        )
-        .await
-        {
-            Ok(sent) => renewed = sent?,
-            Err(_elapsed) => return Ok(1.0),
-        }
-    }
-    Ok(0.0)
+    sleep(10 * SECOND).await;
+    let _download = Download::start(&cluster, device).await?;
+    sleep(60 * SECOND).await;
+    Ok(f64::from(u8::from(job.has_stopped())))
 }
 
 /// The traffic of 12 shops at 64 kbit/s among 30 members, two minutes after one shop has restarted,

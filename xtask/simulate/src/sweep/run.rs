@@ -56,6 +56,26 @@ pub(super) struct Report {
     pub(super) elapsed: Duration,
 }
 
+impl Report {
+    /// Adds a line to the story.
+    pub(super) fn tell(&mut self, world: &World, event: impl Display) {
+        tracing::info!(target: STORY, "{event}");
+        let seconds = world.elapsed().as_secs_f64();
+        self.story.push(format!("{seconds:8.3} s  {event}"));
+    }
+
+    pub(super) fn finish(mut self, world: &World, cluster: &Cluster) -> Self {
+        self.elapsed = world.elapsed();
+        let mut hasher = DefaultHasher::new();
+        (&self.story, &self.history).hash(&mut hasher);
+        for host in 0..cluster.size() {
+            format!("{:?}", cluster.usage(host)).hash(&mut hasher);
+        }
+        self.digest = hasher.finish();
+        self
+    }
+}
+
 /// The state that the faults and the operator share.
 #[derive(Debug)]
 pub(super) struct Run {
@@ -91,14 +111,7 @@ pub(super) async fn seed(world: World, seed: u64) -> Result<Report> {
     report
         .violations
         .extend(result.err().map(|error| format!("{error:#}")));
-    report.elapsed = run.world.elapsed();
-    let mut hasher = DefaultHasher::new();
-    (&report.story, &report.history).hash(&mut hasher);
-    for host in 0..AGENTS {
-        format!("{:?}", run.cluster.usage(host)).hash(&mut hasher);
-    }
-    report.digest = hasher.finish();
-    Ok(report)
+    Ok(report.finish(&run.world, &run.cluster))
 }
 
 impl Run {
@@ -198,9 +211,7 @@ impl Run {
 
     /// Adds a line to the story.
     pub(super) fn tell(&self, event: impl Display) {
-        tracing::info!(target: STORY, "{event}");
-        let line = format!("{:8.3} s  {event}", self.world.elapsed().as_secs_f64());
-        self.report.borrow_mut().story.push(line);
+        self.report.borrow_mut().tell(&self.world, event);
     }
 
     pub(super) fn count(&self, name: impl Into<String>, count: usize) {
