@@ -6,8 +6,10 @@
 
 mod compare;
 mod detection;
+mod edge;
 mod figures;
 mod identity;
+mod lan;
 mod migrate;
 mod page;
 mod parts;
@@ -51,6 +53,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     if arguments.is_next("detection") {
         arguments.chore();
         return detection::run(arguments);
+    }
+    if arguments.is_next("edge") {
+        arguments.chore();
+        return edge::run(arguments);
     }
     if arguments.is_next("order") {
         arguments.chore();

@@ -104,6 +104,15 @@ fn partial_from(first: usize, flags: Extra) -> Extra {
     })
 }
 
+/// Returns the operator's token from a directory that `thane init` has written.
+pub(crate) fn token_from_init(files: &Path) -> Result<String> {
+    let environment = fs::read_to_string(files.join("env"))?;
+    let token = environment.split("THANE_TOKEN=").nth(1);
+    let token = token.and_then(|rest| rest.lines().next());
+    let token = token.context("`thane init` wrote no token")?;
+    Ok(token.trim_matches(['"', '\'']).to_owned())
+}
+
 /// Returns the binary to run: the release build, unless a different binary was given.
 pub(crate) fn program(given: &str) -> Result<PathBuf> {
     if given.is_empty() {

@@ -6,7 +6,6 @@
 
 mod haproxy;
 mod hosts;
-mod lan;
 mod report;
 mod storm;
 

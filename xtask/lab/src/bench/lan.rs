@@ -5,7 +5,7 @@ use crate::{
     process::succeeds_quietly,
 };
 use anyhow::{Context as _, Result};
-use std::{fmt::Write as _, fs, process::Command};
+use std::{fmt::Write as _, fs, ops::RangeInclusive, process::Command};
 
 /// A file system in memory, which only this task's namespace has.
 pub(super) const DIRECTORY: &str = "/run";
@@ -93,26 +93,62 @@ impl Lan {
         ]))
     }
 
+    /// Delays each packet to and from a host by a random number of milliseconds. Not every kernel has
+    /// `netem`, so the packets pass through VDE's `wirefilter`.
+    pub(super) fn delay(self, host: usize, range: &RangeInclusive<u32>) -> Result<()> {
+        let port = self.port(host);
+        let lan = self.number;
+        let spread = (range.end() - range.start()) / 2;
+        let mean = range.start() + spread;
+        shell(&format!(
+            "ip link add {port}x type bridge
+            for tap in {port}a {port}b; do ip tuntap add $tap mode tap; done
+            for link in {port}x {port}a {port}b; do ip link set $link addrgenmode none up; done
+            ip link set {port} master {port}x
+            ip link set {port}a master {port}x
+            ip link set {port}b master lan{lan}
+            exec < /dev/null > /dev/null 2>&1
+            vde_switch --daemon --hub --tap {port}a --sock {DIRECTORY}/{port}
+            setsid -f sh -c 'sleep infinity | wirefilter -v {DIRECTORY}/{port}:tap://{port}b -d {mean}+{spread}'"
+        ))
+    }
+
     /// The number of bytes that all hosts have sent, including Ethernet, IP and transport headers.
     pub(super) fn bytes_sent(self) -> Result<u64> {
-        let prefix = format!("lan{}p", self.number);
-        let interfaces = fs::read_to_string("/proc/self/net/dev")?;
-        let ports = interfaces
-            .lines()
-            .filter(|line| line.trim_start().starts_with(&prefix));
-        // The first column counts the bytes that the port has received.
-        let counts = ports.map(|line| {
-            line.split_once(':')?
-                .1
-                .split_whitespace()
-                .next()?
-                .parse::<u64>()
-                .ok()
-        });
-        counts
-            .sum::<Option<u64>>()
-            .context("a port has no counters")
+        let sent = (0..self.hosts).map(|host| Ok(self.counters(host)?.from_host.0));
+        sent.sum()
     }
+
+    /// The bytes that a carrier would bill for a host: both directions, with IP headers.
+    pub(super) fn bytes_billed(self, host: usize) -> Result<u64> {
+        const ETHERNET_HEADER: u64 = 14;
+
+        let Counters { from_host, to_host } = self.counters(host)?;
+        let billed = |(bytes, packets)| bytes - packets * ETHERNET_HEADER;
+        Ok([from_host, to_host].map(billed).iter().sum())
+    }
+
+    fn counters(self, host: usize) -> Result<Counters> {
+        let label = format!("{}:", self.port(host));
+        let interfaces = fs::read_to_string("/proc/self/net/dev")?;
+        let row = interfaces
+            .lines()
+            .find_map(|line| line.trim_start().strip_prefix(&label));
+        let columns = row.context("a port has no counters")?.split_whitespace();
+        let columns: Vec<u64> = columns.map(str::parse).collect::<Result<_, _>>()?;
+        // Eight columns count what the port has received, and eight what it has sent.
+        Ok(Counters {
+            from_host: (columns[0], columns[1]),
+            to_host: (columns[8], columns[9]),
+        })
+    }
+}
+
+/// The bytes and packets that have passed a port.
+#[derive(Debug)]
+struct Counters {
+    from_host: (u64, u64),
+    to_host: (u64, u64),
 }
 
 fn mac(host: usize) -> String {

@@ -5,15 +5,11 @@
 //! configuration for `HAProxy`. The load does not wait for responses, so a slow response does not
 //! reduce the number of requests.
 
-use super::{
-    PATIENCE,
-    hosts::concurrently,
-    lan::{self, DIRECTORY, Lan},
-    report::median,
-};
+use super::{PATIENCE, hosts::concurrently, report::median};
 use crate::{
     Outcome,
     arguments::Arguments,
+    bench::lan::{self, DIRECTORY, Lan},
     clients,
     herd::name,
     namespaces, order,

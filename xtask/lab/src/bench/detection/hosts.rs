@@ -8,13 +8,11 @@ mod discovery;
 mod report;
 
 use self::discovery::Discovery;
-use super::{
-    PATIENCE,
-    lan::{self, Lan},
-};
+use super::PATIENCE;
 use crate::{
     Outcome,
     arguments::Arguments,
+    bench::lan::{self, Lan},
     herd::{Herd, What, failed, joined, name},
     namespaces, order, serf,
 };

@@ -1,9 +1,7 @@
 //! Follows the passing instances of one service with a blocking query at every agent.
 
-use super::super::{
-    PATIENCE,
-    lan::{DIRECTORY, Lan},
-};
+use super::super::PATIENCE;
+use crate::bench::lan::{DIRECTORY, Lan};
 use crate::herd::{Extra, Herd, News, What, name};
 use anyhow::{Result, ensure};
 use std::{

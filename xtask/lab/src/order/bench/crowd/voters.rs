@@ -56,14 +56,10 @@ impl Voters {
             Ok(Some(Killed(agent.spawn()?)))
         };
         let agents = NAMES.iter().enumerate().map(start).collect::<Result<_>>()?;
-        let environment = fs::read_to_string(files.join("env"))?;
-        let token = environment.split("THANE_TOKEN=").nth(1);
-        let token = token.and_then(|rest| rest.lines().next());
-        let token = token.context("`thane init` wrote no token")?;
         let voters = Self {
             agents,
             place,
-            token: token.trim_matches(['"', '\'']).to_owned(),
+            token: crate::order::token_from_init(&files)?,
             folders,
         };
         retry(|| voters.leader()).await?;
