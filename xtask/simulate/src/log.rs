@@ -20,18 +20,20 @@ pub(crate) const STORY: &str = "story";
 #[derive(Debug)]
 pub(crate) struct Log {
     world: World,
-    file: File,
+    file: Option<File>,
 }
 
 impl Log {
-    pub(crate) fn install(world: &World, path: &Path) -> Result<()> {
-        if let Some(directory) = path.parent() {
+    /// Without a path, the lines are discarded. A run without any subscriber would take a different
+    /// course, and its failure could not be repeated with a log.
+    pub(crate) fn install(world: &World, path: Option<&Path>) -> Result<()> {
+        if let Some(directory) = path.and_then(Path::parent) {
             fs::create_dir_all(directory)?;
         }
         world.net.track_tasks();
         let log = Self {
             world: world.clone(),
-            file: File::create(path)?,
+            file: path.map(File::create).transpose()?,
         };
         Ok(tracing::subscriber::set_global_default(log)?)
     }
@@ -46,6 +48,9 @@ impl Subscriber for Log {
     }
 
     fn event(&self, event: &Event<'_>) {
+        let Some(mut file) = self.file.as_ref() else {
+            return;
+        };
         let metadata = event.metadata();
         let machine = match metadata.target() {
             STORY => Some("=========".to_owned()),
@@ -65,7 +70,7 @@ impl Subscriber for Log {
             }
         });
         // The log only helps to explain a failure.
-        _ = writeln!(&self.file, "{line}");
+        _ = writeln!(file, "{line}");
     }
 
     fn new_span(&self, _span: &Attributes<'_>) -> Id {

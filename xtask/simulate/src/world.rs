@@ -99,9 +99,7 @@ fn run_here<T>(
             SystemTime::now() == world.net.now(),
             "the standard library's clock is not virtual; the simulation needs Linux"
         );
-        if let Some(path) = log {
-            Log::install(&world, path).context("cannot start the log")?;
-        }
+        Log::install(&world, log).context("cannot start the log")?;
         Box::pin(scenario(world)).await
     });
     // The agents are still running, and the process is about to exit.
