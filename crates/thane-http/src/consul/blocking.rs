@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::IntoResponse;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
 use thane::access::Principal;
@@ -294,6 +295,13 @@ pub(crate) fn json(value: &impl Serialize) -> Reply {
         size::json(value)?,
     )
         .into_response())
+}
+
+/// Like [`json`] for the result of a write, which needs no encoder.
+pub(crate) fn verdict(has_succeeded: bool) -> Response {
+    let body = if has_succeeded { "true" } else { "false" };
+    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(JSON))];
+    (headers, Body::from(body)).into_response()
 }
 
 /// Adds jitter to a wait, in 64 steps. Consecutive calls spread evenly over that range.

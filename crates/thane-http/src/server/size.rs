@@ -22,7 +22,8 @@ pub(crate) fn check(bytes: usize) -> Result<(), ApiError> {
 
 /// Encodes a body, and stops as soon as it exceeds the limit.
 pub(crate) fn json(value: &impl Serialize) -> Result<Bytes, ApiError> {
-    let mut body = Bounded(Vec::with_capacity(128));
+    // Enough for a key with a small value, which is the most frequent response.
+    let mut body = Bounded(Vec::with_capacity(512));
     match serde_json::to_writer(&mut body, value) {
         Ok(()) => Ok(body.0.into()),
         Err(error) if error.is_io() => Err(too_large()),

@@ -1,6 +1,6 @@
 //! Registers the handles of the built-in layers.
 
-use std::any::{Any, TypeId};
+use std::any::Any;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ impl Registry {
     /// it.
     pub(crate) fn state<T: Any + Send + Sync>(&mut self, state: T) -> Arc<T> {
         let state = Arc::new(state);
-        self.features.insert(TypeId::of::<T>(), state.clone());
+        self.features.insert(Arc::clone(&state));
         state
     }
 

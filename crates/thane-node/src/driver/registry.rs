@@ -22,7 +22,24 @@ pub(crate) trait LayerHandle: Send + Sync + 'static {
 }
 
 /// The state of a node's features, with one value for each type.
-pub(crate) type Features = BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>;
+#[derive(Default)]
+pub(crate) struct Features(Vec<(TypeId, Feature)>);
+
+type Feature = Arc<dyn Any + Send + Sync>;
+
+impl Features {
+    pub(super) fn insert<T: Any + Send + Sync>(&mut self, state: Arc<T>) {
+        self.0.retain(|(id, _)| *id != TypeId::of::<T>());
+        self.0.push((TypeId::of::<T>(), state));
+    }
+
+    /// Each request makes a dozen lookups, and among so few types, a scan is several times faster than
+    /// a map.
+    pub(crate) fn get<T: Any>(&self) -> Option<&Feature> {
+        let found = self.0.iter().find(|(id, _)| *id == TypeId::of::<T>());
+        found.map(|(_, state)| state)
+    }
+}
 
 /// Collects the features of a node that is about to start.
 pub(crate) struct Registry {
@@ -46,7 +63,7 @@ impl Registry {
             admission,
             #[cfg(feature = "layers")]
             pacer: Arc::default(),
-            features: Features::new(),
+            features: Features::default(),
             layers: BTreeMap::new(),
         }
     }

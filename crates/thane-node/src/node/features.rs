@@ -1,6 +1,6 @@
 //! What the handles of the built-in layers need from their node.
 
-use std::any::{Any, TypeId, type_name};
+use std::any::{Any, type_name};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,14 +24,14 @@ impl Node {
         let state = self
             .inner
             .features
-            .get(&TypeId::of::<T>())
+            .get::<T>()
             .and_then(|state| state.downcast_ref());
         state.unwrap_or_else(|| unreachable!("the builder has not registered {}", type_name::<T>()))
     }
 
     /// Like [`Node::feature`], but for a feature that may be turned off.
     pub(crate) fn optional_feature<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        Arc::clone(self.inner.features.get(&TypeId::of::<T>())?)
+        Arc::clone(self.inner.features.get::<T>()?)
             .downcast()
             .ok()
     }

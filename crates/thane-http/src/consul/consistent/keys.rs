@@ -329,14 +329,14 @@ async fn decide(api: &Api, place: Place, step: Step) -> Reply {
         .transact_with(vec![step], IdenticalCas::IsSkipped)
         .await;
     match decided {
-        Ok(_) => blocking::json(&true),
+        Ok(_) => Ok(blocking::verdict(true)),
         Err(error)
             if matches!(
                 error.refusal(),
                 Some(Why::Changed | Why::Held | Why::Delayed | Why::NotHeld)
             ) =>
         {
-            blocking::json(&false)
+            Ok(blocking::verdict(false))
         }
         Err(error) => Err(undecided(error)),
     }
