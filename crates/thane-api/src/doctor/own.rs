@@ -823,6 +823,7 @@ fn streams(view: &View) -> Option<Finding> {
     let is_stalled = view.recent.streams_stalled * 2 > count;
     if count < STREAMS_FAILED_MIN && !(is_stalled && view.is_alone())
         || !view.diagnosis.former_members.is_empty()
+        || super::pressure::is_line_full(view)
     {
         return None;
     }

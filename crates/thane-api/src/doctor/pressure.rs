@@ -23,6 +23,12 @@ pub(super) fn members_behind(view: &View) -> impl Iterator<Item = Finding> {
     })
 }
 
+/// Whether the agent's line has recently been full, which makes connections and requests time out.
+pub(super) const fn is_line_full(view: &View) -> bool {
+    let line = &view.diagnosis.line;
+    line.is_slow || line.foreign_queue_ms.is_some()
+}
+
 pub(super) fn slow_line(view: &View) -> Option<Finding> {
     let what = "has a line that gossip would fill, so one other member sends it all updates";
     let remedy = "Nothing is lost, but updates can arrive a few seconds later. If this line should be \

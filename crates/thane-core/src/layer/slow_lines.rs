@@ -7,10 +7,44 @@ use std::time::Duration;
 use super::LayerContext;
 use super::registry::frame;
 use crate::context::slow_lines::{Wards, is_slow};
+use crate::context::streams::Stream;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 
+/// On a fast line, a conversation that moves little data is over after this long.
+const BRIEF: Duration = Duration::from_millis(200);
+
 impl LayerContext<'_> {
+    /// This layer's conversations that have lasted for a while. Links are not included.
+    fn long_conversations(&self) -> impl Iterator<Item = &Stream> {
+        self.cx.streams.values().filter(|stream| {
+            let is_link = !stream.idle_timeout.is_zero();
+            stream.is_conversation_of(self.number)
+                && !is_link
+                && self.now().since(stream.begun) >= BRIEF
+        })
+    }
+
+    /// Whether a conversation that this node has begun with this member is taking long. Another would
+    /// only repeat it.
+    pub(crate) fn is_still_talking_to(&self, name: &str) -> bool {
+        let table = &self.cx.table;
+        let addr = table.find(name).map(|id| table[id].reached_at());
+        self.long_conversations()
+            .any(|stream| Some(stream.peer) == addr)
+    }
+
+    /// Whether this node's line is slow, and one of this layer's conversations is using it. Each stream
+    /// has a minimum window, so a dozen would fill the queue.
+    pub(crate) fn is_line_occupied(&mut self) -> bool {
+        self.long_conversations().next().is_some() && self.sends_sparingly()
+    }
+
+    /// Like [`LayerContext::is_line_occupied`], but from within a conversation.
+    pub(crate) fn is_line_shared(&mut self) -> bool {
+        self.long_conversations().nth(1).is_some() && self.sends_sparingly()
+    }
+
     /// Whether this node's line is slow, and other members can gossip in its place.
     pub(crate) fn is_spared(&mut self) -> bool {
         self.cx.is_own_line_slow() && self.wards().is_some_and(|wards| wards.has_fast_peer)

@@ -18,6 +18,10 @@ const SLOW_RATES: Range<u64> = 2_000..256_000;
 /// recurrence doubles the time.
 const SLOW_FOR: Duration = Duration::from_secs(600);
 const DOUBLINGS_MAX: u32 = 5;
+/// The approximate size of a handshake in each direction, which the node does not see.
+const HANDSHAKE_BYTES: u64 = 1500;
+/// A queue counts as this node's own for this long after its traffic has ended.
+const DRAINING: Duration = Duration::from_secs(15);
 /// How long a queue is reported after the last test that has found it.
 const REPORTED_FOR: Duration = Duration::from_secs(300);
 
@@ -27,6 +31,8 @@ pub(super) struct OwnLine {
     counted: ([u64; 2], Time),
     /// The traffic before that measurement in the busier direction, in bytes per second.
     rate: u64,
+    /// Until when a queue may be this node's own.
+    busy_until: Time,
     slow_until: Time,
     doublings: u32,
     /// The last queue that this node's traffic does not explain, and when it was found.
@@ -47,15 +53,22 @@ impl OwnLine {
     fn measure_rate(&mut self, cx: &Context) {
         let counters = &cx.counters;
         // A stream's message counts as sent when it is queued, which says nothing about the line.
+        let handshakes = cx
+            .identities
+            .as_ref()
+            .map_or(0, |it| it.counters.handshakes)
+            * HANDSHAKE_BYTES;
         let totals = [
-            counters.packet_bytes_sent,
-            counters.packet_bytes_received + counters.stream_bytes_received,
+            handshakes + counters.packet_bytes_sent,
+            handshakes + counters.packet_bytes_received + counters.stream_bytes_received,
         ];
         let (before, since) = self.counted;
         // A shorter period could fall between two bursts.
         let elapsed = cx.now.since(since);
         if elapsed >= Duration::from_secs(1) {
-            let bytes = (totals[0] - before[0]).max(totals[1] - before[1]);
+            let bytes = totals[0]
+                .saturating_sub(before[0])
+                .max(totals[1].saturating_sub(before[1]));
             self.rate = (bytes as f64 / elapsed.as_secs_f64()) as u64;
             self.counted = (totals, cx.now);
         }
@@ -80,7 +93,16 @@ impl Node {
         cx.forget_idle_lines();
         line.measure_rate(cx);
         let has_queue = cx.line.queued_tests >= QUEUED_TESTS_MIN && cx.is_line_delayed();
-        if has_queue && line.rate < SLOW_RATES.start {
+        let is_recent = |at: Time| cx.now.since(at) < DRAINING;
+        let has_transfer = || {
+            cx.streams
+                .values()
+                .any(|it| it.moved_at.is_some_and(is_recent))
+        };
+        if line.rate >= SLOW_RATES.start {
+            line.busy_until = cx.now + DRAINING;
+        }
+        if has_queue && cx.now >= line.busy_until && !has_transfer() {
             line.foreign_queue = cx.line.last_queue;
         }
 

@@ -31,9 +31,7 @@ impl Node {
 
     /// Like [`Node::feature`], but for a feature that may be turned off.
     pub(crate) fn optional_feature<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        Arc::clone(self.inner.features.get::<T>()?)
-            .downcast()
-            .ok()
+        Arc::clone(self.inner.features.get::<T>()?).downcast().ok()
     }
 
     /// Wraps an error from one of Thane's own layers in the variant that the application has

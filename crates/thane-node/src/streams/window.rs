@@ -28,6 +28,9 @@ const QUEUEING: Duration = Duration::from_millis(100);
 /// Acknowledgments have arrived together if they are less than this fraction (1/n) of their delay
 /// apart. On a full line, the fraction is 1/[`CHUNKS`].
 const TOGETHER: u32 = 4 * CHUNKS as u32;
+/// The window never grows at this delay. The first chunks may have met a full queue, and after a loss,
+/// acknowledgments arrive together too.
+const DELAY_MAX: Duration = Duration::from_millis(1200);
 /// After this long without a chunk, the line may be a different one, so the window starts over.
 const MEMORY: Duration = Duration::from_secs(5);
 
@@ -112,7 +115,7 @@ impl Window {
 
         let is_clear = queueing < QUEUEING / 2;
         let is_together = gap < delay / TOGETHER;
-        if is_clear || is_together {
+        if (is_clear || is_together) && delay < DELAY_MAX {
             // If both hold, the whole window has passed in a quarter of the round trip.
             let growth = if is_clear && is_together {
                 3 * bytes

@@ -297,6 +297,9 @@ impl Replica {
         if self.is_comparing() || self.comparisons.defer(cx) {
             return;
         }
+        if cx.is_line_occupied() {
+            return self.comparisons.schedule.extend(cx);
+        }
         let wants_vector = theirs.contents == contents.digest()
             || contents.len() == 0
             || self.anti_entropy.is_new()

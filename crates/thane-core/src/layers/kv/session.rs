@@ -154,6 +154,9 @@ impl Replica {
         hash: u64,
         id: ChangeId,
     ) {
+        if cx.is_line_occupied() {
+            return self.comparisons.schedule.extend(cx);
+        }
         // The first message would list every part, since the peer may not support slices.
         if contents
             .with_hash(hash)
@@ -460,8 +463,10 @@ impl Replica {
         let mut slices_vector = false;
         for part in parts.into_iter().map(Part::unpacked) {
             match part {
-                // The peer would send what this replica's own session is still receiving.
-                Part::KeyCount(_) if self.comparisons.defer(cx) => return None,
+                // The peer would send what another session is still receiving.
+                Part::KeyCount(_) if self.comparisons.defer(cx) || cx.is_line_shared() => {
+                    return None;
+                }
                 Part::KeyCount(theirs) => {
                     let keys = contents.len() as u64;
                     if is_far_behind(keys, theirs) && self.takes_over(cx, contents, by) {

@@ -36,6 +36,8 @@ const PEERS_MAX: usize = 64;
 const PEERS_PER_ROUND: usize = 3;
 /// The interval between rounds of comparisons while this replica is behind.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
+/// The same on a slow line, where each round can cause a handshake.
+const SPARING_ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before the next round when a comparison was inconclusive.
 const NEXT_PEER_DELAY: Duration = Duration::from_millis(10);
 /// Live peers count as unreachable if no copy has begun after this long.
@@ -411,9 +413,14 @@ impl Judge {
         self.decided_in = Some(cx.cx.inputs);
         self.log_change(cx, judged, before);
 
-        self.next_round = self
-            .needs_comparison(reach)
-            .then(|| self.next_round.unwrap_or(now + ROUND_INTERVAL));
+        self.next_round = self.needs_comparison(reach).then(|| {
+            let interval = if cx.sends_sparingly() {
+                SPARING_ROUND_INTERVAL
+            } else {
+                ROUND_INTERVAL
+            };
+            self.next_round.unwrap_or(now + interval)
+        });
         let deadline = cx
             .cx
             .search_progress()
@@ -435,14 +442,19 @@ impl Judge {
         cx: &mut LayerContext<'_>,
         is_comparing: bool,
     ) -> Vec<Arc<str>> {
-        if self.next_round.take().is_none() || is_comparing {
+        if self.next_round.take().is_none() || is_comparing || cx.is_line_occupied() {
             return Vec::new();
         }
-        let candidates = cx.choose(self.exhausted.len() + PEERS_PER_ROUND);
+        let count = if cx.sends_sparingly() {
+            1
+        } else {
+            PEERS_PER_ROUND
+        };
+        let candidates = cx.choose(self.exhausted.len() + count);
         candidates
             .into_iter()
             .filter(|peer| !self.exhausted.contains(peer))
-            .take(PEERS_PER_ROUND)
+            .take(count)
             .collect()
     }
 

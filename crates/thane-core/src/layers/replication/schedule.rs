@@ -12,6 +12,8 @@ use crate::util::time::Time;
 
 /// Time from a change to the first comparison, and between comparisons.
 const PERIOD: Duration = Duration::from_secs(1);
+/// The same with the `wan` profile, whose gossip is slower too.
+const WIDE_AREA_PERIOD: Duration = Duration::from_secs(2);
 /// The same on a slow line, where each comparison that finds a difference costs a handshake.
 const SPARED_PERIOD: Duration = Duration::from_secs(3);
 /// Rumors younger than this may still be in flight, so the comparison is deferred.
@@ -87,6 +89,8 @@ impl AntiEntropySchedule {
                 SPARED_PERIOD
             } else if self.missed >= MISSED_PER_QUICK {
                 QUICK_PERIOD
+            } else if cx.config().is_wide_area() {
+                WIDE_AREA_PERIOD
             } else {
                 PERIOD
             };

@@ -275,7 +275,7 @@ impl Replica {
         theirs: u64,
         notifies: bool,
     ) {
-        if self.is_comparing() || self.comparisons.defer(cx) {
+        if self.is_comparing() || self.comparisons.defer(cx) || cx.is_line_occupied() {
             self.comparisons.schedule.extend(cx);
             return;
         }
@@ -290,7 +290,7 @@ impl Replica {
     pub(super) fn fetch(&mut self, cx: &mut LayerContext<'_>, from: &str, id: ChangeId) {
         let sessions = &self.comparisons.sessions;
         let is_running = sessions.values().any(|it| it.about.as_ref() == Some(&id));
-        if sessions.len() < FETCHES_MAX && !is_running {
+        if sessions.len() < FETCHES_MAX && !is_running && !cx.is_line_occupied() {
             self.open(cx, from, &Part::Show(Arc::clone(&id.0)), Some(id), None);
         } else {
             self.comparisons.schedule.extend(cx);

@@ -79,7 +79,10 @@ impl Topics {
 
     /// Compares with a random member, if a comparison is due.
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>) {
-        if self.schedule.is_due(cx.now()) {
+        if cx.is_line_occupied() {
+            // The peer would send the messages that are already on their way.
+            self.schedule.skip();
+        } else if self.schedule.is_due(cx.now()) {
             self.sweep(cx);
             self.request_from_publishers(cx);
             for peer in self.schedule.choose_peers(cx) {
@@ -157,7 +160,9 @@ impl Topics {
         if theirs == self.digests(cx) {
             send_parts(cx, by, self.confirmation());
             self.digests_matched(cx);
-        } else {
+        } else if cx.is_line_occupied() {
+            self.schedule.extend(cx);
+        } else if !cx.is_still_talking_to(by) {
             let mut turn = self.overview(cx, theirs, false);
             self.sign_turn(cx, by, &mut turn);
             // If too many streams are open, the member will retry.

@@ -348,6 +348,8 @@ impl Topics {
         } else if cx.slow_streams().next().is_some() {
             // More transfers would only share the line.
             self.schedule.extend(cx);
+        } else if cx.is_line_occupied() {
+            self.schedule.extend(cx);
         } else if let Some(stream) = anti_entropy::fetch(cx, by, wanted) {
             self.fetches.insert(stream, id);
         }

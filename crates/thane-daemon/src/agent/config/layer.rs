@@ -180,6 +180,17 @@ impl Layer {
                     source.display()
                 ));
             }
+            let is_set = self.settings.get(name).is_some_and(|it| !it.is_empty(kind));
+            if REPLACED_LISTS.contains(&name)
+                && is_set
+                && setting.is_empty(kind)
+                && later.origins.contains_key(name)
+            {
+                self.warnings.push(format!(
+                    "Warning: {name} stays set, because an empty list cannot override it; remove it \
+                     from the earlier file"
+                ));
+            }
             if (setting.is_empty(kind) && !zero_counts) || kind == Kind::Ignored {
                 continue;
             }

@@ -123,6 +123,18 @@ fn a_setting_that_loses_to_another_file_is_reported() {
 }
 
 #[test]
+fn an_empty_list_of_voters_that_has_no_effect_is_reported() {
+    let files = [("a.toml", "voters = ['a']"), ("b.toml", "voters = []")];
+    let config = layered(&files, &["a.toml", "b.toml"], &[]).unwrap();
+    let is_reported = |it: &String| it.starts_with("Warning: voters stays set");
+    assert!(
+        config.warnings.iter().any(is_reported),
+        "{:?}",
+        config.warnings
+    );
+}
+
+#[test]
 fn a_false_that_has_no_effect_is_reported() {
     let files = [
         ("a.toml", "acl = true\nreplay_on_join = false"),

@@ -112,10 +112,10 @@ impl Node {
         group: u32,
         timeout: Duration,
     ) -> Option<VoterStatus> {
-        let response = self
-            .call(voter, service(group), Question::Status.encode(), timeout)
-            .await
-            .ok()?;
+        let service = service(group);
+        let question = Question::Status.encode();
+        let call = self.call_patiently(service, voter, service, question, timeout);
+        let response = call.await.ok()?;
         if let Ok(Answer::Status(status)) = Answer::decode(&response) {
             Some(*status)
         } else {
