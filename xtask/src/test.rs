@@ -66,7 +66,7 @@ const SIMULATIONS: [(&str, &str); 2] = [
     ("simulate sweep", "sweep --from 2 --seeds 1 --twice"),
     (
         "simulate budgets",
-        "budgets --jobs 1 idle-device store-write store-wear busy-topic download",
+        "budgets --jobs 1 idle-device store-wear first-join busy-topic download",
     ),
 ];
 

@@ -23,7 +23,7 @@ use thane_term::{goflags::FlagSet, output::Output};
 use thane_wire::rpc::{MemberStatus, Request, ResponseBody};
 use tokio::time::{Instant, sleep, timeout};
 use xtask_workload::{
-    agents::{Agent, Deployment, Dialing, Observed, Stream},
+    agents::{Agent, Deployment, Dialing, Observed, Stream, write_site_file},
     client::Client,
     history::Entrance,
     voters::VOTERS,
@@ -110,11 +110,15 @@ impl Cluster {
             .lines()
             .find_map(|line| line.strip_prefix("export THANE_TOKEN="));
 
+        write_site_file(&files)?;
+
         let host = |name: &String| {
             world.net.add(name);
             world.net.set_line(name, Line::LAN);
             let file = if with_own_file.contains(name) {
                 name
+            } else if plan.has_cells {
+                "site"
             } else {
                 "member"
             };
@@ -129,7 +133,7 @@ impl Cluster {
                 let settings = if voters.contains(name) {
                     "cell = \"dc\"".to_owned()
                 } else {
-                    format!("cell = \"{name}\"\ncell_gateway = true\nvoters = []\nkv = \"store\"")
+                    format!("cell = \"{name}\"\ncell_gateway = true")
                 };
                 let path = files.join(format!("{name}-cell.toml"));
                 fs::write(&path, settings)?;

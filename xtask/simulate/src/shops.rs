@@ -98,7 +98,12 @@ pub(crate) async fn put(cluster: &Arc<Cluster>, path: &str, value: Vec<u8>) -> R
     write(cluster, Method::PUT, path, value).await
 }
 
-async fn write(cluster: &Arc<Cluster>, method: Method, path: &str, value: Vec<u8>) -> Result<()> {
+pub(crate) async fn write(
+    cluster: &Arc<Cluster>,
+    method: Method,
+    path: &str,
+    value: Vec<u8>,
+) -> Result<()> {
     let attempt = || async {
         let mut http = cluster.agent(0).http().await?;
         let response = http.send(method.clone(), path, value.clone()).await?;

@@ -9,8 +9,9 @@ use crate::{
 use anyhow::Result;
 use std::{
     fmt::Debug,
-    io,
+    fs, io,
     net::{Ipv4Addr, SocketAddr},
+    path::Path,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -163,4 +164,12 @@ impl Agent {
     pub fn ip(&self) -> Option<Ipv4Addr> {
         self.deployment.ip(self.number)
     }
+}
+
+/// Adds `site.toml` to a directory from `thane init`: the file for a member of a cell without voters.
+pub fn write_site_file(files: &Path) -> io::Result<()> {
+    let member = fs::read_to_string(files.join("member.toml"))?;
+    let is_about_voters = |line: &str| line.starts_with("voters ") || line.starts_with("kv ");
+    let lines: Vec<_> = member.lines().filter(|it| !is_about_voters(it)).collect();
+    fs::write(files.join("site.toml"), lines.join("\n"))
 }

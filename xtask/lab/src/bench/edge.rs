@@ -18,8 +18,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The time from the last join until traffic is measured. A new agent is busier for a minute.
-const SETTLE: Duration = Duration::from_secs(90);
+/// The time from the last join until traffic is measured. The agents of a new cluster keep comparing
+/// their lists of admitted members for three minutes.
+const SETTLE: Duration = Duration::from_secs(210);
 const SECONDS_PER_MONTH: f64 = 30.0 * 86_400.0;
 
 #[derive(Debug)]

@@ -8,11 +8,12 @@ use crate::{
     cluster::{Cluster, Plan, Stop, persist},
     shops::{
         Download, Job, SECOND, WAN, boot, count_failures, idle, letters, publish_steadily, put,
-        steadily, traffic, wait_for_store, watch, watch_all, with_shops,
+        steadily, traffic, wait_for_store, watch, watch_all, with_shops, write,
     },
     world::World,
 };
 use anyhow::{Context as _, Result, ensure};
+use http::Method;
 use std::{pin::Pin, sync::Arc, time::Duration};
 use thane::testing::Line;
 use tokio::{
@@ -41,7 +42,7 @@ struct Scenario {
 
 type Measuring = Pin<Box<dyn Future<Output = Result<f64>>>>;
 
-const SCENARIOS: [Scenario; 17] = [
+const SCENARIOS: [Scenario; 19] = [
     Scenario {
         name: "idle-device",
         unit: "bytes-per-second",
@@ -111,6 +112,20 @@ const SCENARIOS: [Scenario; 17] = [
         goal: 0.0,
         noise: 0.0,
         run: |world| Box::pin(busy_store(world)),
+    },
+    Scenario {
+        name: "burst",
+        unit: "failures",
+        goal: 0.0,
+        noise: 0.0,
+        run: |world| Box::pin(burst(world)),
+    },
+    Scenario {
+        name: "first-join",
+        unit: "kilobytes",
+        goal: 200.0,
+        noise: 20.0,
+        run: |world| Box::pin(first_join(world)),
     },
     Scenario {
         name: "slow-voter",
@@ -354,7 +369,48 @@ async fn busy_store(world: World) -> Result<f64> {
     failures_under_load(world, VOTERS, load).await
 }
 
-/// The same load on the consistent keys, with a voter on the slow line.
+/// Large values in the store and a topic, at several times the line's rate.
+async fn burst(world: World) -> Result<f64> {
+    let load = async |cluster: &Arc<Cluster>| {
+        put(cluster, "/v1/thane/topics/news", Vec::new()).await?;
+        let write_both = async |number| {
+            let value = letters(number, 13_500);
+            put(
+                cluster,
+                &format!("/v1/thane/kv/large/{number}"),
+                value.clone(),
+            )
+            .await?;
+            write(
+                cluster,
+                Method::POST,
+                "/v1/thane/topics/news/messages",
+                value,
+            )
+            .await
+        };
+        steadily(SECOND / 2, 24, write_both).await?;
+        wait_for_store(cluster, VOTERS, 24).await?;
+        idle(60 * SECOND).await
+    };
+    failures_under_load(world, VOTERS, load).await
+}
+
+/// The traffic of a new device on a slow line in its first 40 s.
+async fn first_join(world: World) -> Result<f64> {
+    let cluster = Cluster::init(&world, &with_shops(1).flag(WAN))?;
+    cluster.boot(VOTERS).await?;
+    sleep(3 * SECOND).await;
+    let device = VOTERS;
+    cluster.set_line(device, SLOWEST);
+    let start = async {
+        cluster.start(device).await?;
+        idle(40 * SECOND).await
+    };
+    Ok(traffic(&cluster, device..device + 1, start).await? / 1000.0)
+}
+
+/// A steady load on the consistent keys, with a voter on the slow line.
 async fn slow_voter(world: World) -> Result<f64> {
     let load = async |cluster: &Arc<Cluster>| {
         write_steadily(cluster, "/v1/kv/load", SECOND / 10, 600).await

@@ -2,6 +2,7 @@
 //!
 //! After each event, the shops must have all data, and their traffic must return to its idle level.
 //! Unless a line loses packets, our own traffic must never get a member declared failed or cost a lock.
+//! A lock with a long lease must survive everything.
 
 use super::run::Report;
 use crate::{
@@ -12,7 +13,7 @@ use crate::{
     },
     world::World,
 };
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use std::{fmt::Display, ops::Range, sync::Arc, time::Duration};
 use thane::testing::Line;
 use thane_sim::SimRng;
@@ -23,6 +24,8 @@ const KILOBITS: [u64; 6] = [64, 64, 96, 128, 256, 2000];
 const QUEUE_MAX: Duration = Duration::from_secs(3);
 const DELAY_MAX: Duration = Duration::from_millis(60);
 const LOSS_MAX: f64 = 0.05;
+/// The lease that the manual recommends for a line that loses packets.
+const LONG_LEASE: Duration = Duration::from_secs(30);
 const EVENTS_PER_SEED: usize = 3;
 /// The duration of an event that has no natural end.
 const EVENT_TIME: Duration = Duration::from_secs(40);
@@ -116,6 +119,7 @@ impl Run {
         cluster.boot(cluster.size()).await?;
         let _watcher = JoinSet::from_iter([watch_all(cluster.agent(self.shops.start))]);
         let mut job = Job::start(&cluster, self.shops.start, Job::LEASE).await?;
+        let patient_job = Job::start(&cluster, self.shops.start, LONG_LEASE).await?;
         sleep(2 * RECOVERY).await;
         let idle_rate = self.rate().await?;
 
@@ -138,7 +142,8 @@ impl Run {
                     "{event:?} got members declared failed {failures} times"
                 ));
             }
-            if job.has_stopped() && !self.has_loss {
+            // A download overflows the line's queue, which drops packets too.
+            if job.has_stopped() && !self.has_loss && event != Event::Download {
                 self.violate(format!("{event:?} cost the job its lock"));
             }
 
@@ -153,6 +158,7 @@ impl Run {
                 wait_for_store(&cluster, shop, self.store_keys).await?;
             }
         }
+        ensure!(!patient_job.has_stopped(), "a long lease was lost");
         (0..cluster.size()).try_for_each(|host| cluster.ensure_running(host))
     }
 

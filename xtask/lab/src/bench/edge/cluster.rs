@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 use thane_sim::SimRng;
-use xtask_workload::voters::VOTERS;
+use xtask_workload::{agents::write_site_file, voters::VOTERS};
 
 const DEVICES: Range<usize> = VOTERS..VOTERS + 5;
 /// The delay of a mobile line in each direction, in milliseconds.
@@ -157,7 +157,7 @@ impl<'a> Cluster<'a> {
         ]);
         output_of(init.arg(&files))?;
         self.token = crate::order::token_from_init(&files)?;
-        Ok(())
+        Ok(write_site_file(&files)?)
     }
 
     fn start_agent(&mut self, host: usize) -> Result<()> {
@@ -165,10 +165,10 @@ impl<'a> Cluster<'a> {
         command.arg("agent");
         let settings = match self.system {
             System::Thane => {
-                let file = if DEVICES.contains(&host) {
-                    "member".to_owned()
-                } else {
-                    name(host)
+                let file = match (DEVICES.contains(&host), self.situation.has_sites()) {
+                    (true, true) => "site".to_owned(),
+                    (true, false) => "member".to_owned(),
+                    (false, _) => name(host),
                 };
                 command
                     .arg("-config-file")
@@ -204,8 +204,6 @@ impl<'a> Cluster<'a> {
         if self.situation.has_sites() && DEVICES.contains(&host) {
             settings["cell"] = json!(name(host));
             settings["cell_gateway"] = json!(true);
-            settings["voters"] = json!([]);
-            settings["kv"] = json!("store");
         } else if self.situation.has_sites() {
             settings["cell"] = json!("dc");
         }
@@ -265,7 +263,11 @@ impl<'a> Cluster<'a> {
             System::Consul => &["watch", "-type=key", "-key=load", "true"],
             _ => &["kv", "-consistent", "watch", "load"],
         };
-        let watcher = self.client(host, words).stdout(Stdio::null()).spawn()?;
+        let watcher = self
+            .client(host, words)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
         self.processes.push(Killed(watcher));
         Ok(())
     }
