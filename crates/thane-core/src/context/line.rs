@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::Context;
+#[cfg(feature = "layers")]
 use crate::membership::entry::Answered;
 use crate::timers::Timer;
 use crate::util::member_id::MemberId;

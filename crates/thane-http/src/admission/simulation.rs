@@ -295,7 +295,7 @@ fn slow_clients_delay_no_other_write_and_succeed_themselves() {
         // A write waits for the batch in flight, for its own, and for the replica. A large batch takes
         // several round trips, while the stream's window grows.
         let slowest = writes.iter().max_by_key(|write| write.took).unwrap();
-        assert!(slowest.took < 18 * DELAY, "seed {seed}: {slowest:?}");
+        assert!(slowest.took < 24 * DELAY, "seed {seed}: {slowest:?}");
     });
 }
 

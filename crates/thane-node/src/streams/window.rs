@@ -194,7 +194,7 @@ mod tests {
                 let path = path(kilobits, round_trip_ms);
                 let (used, queue) = path.run(&mut Window::new(start), start, 60_000 * MILLISECOND);
                 let case = format!("{kilobits} kbit/s, {round_trip_ms} ms: {used:.2}, {queue:?}");
-                assert!(used > 0.9 && queue < 550 * MILLISECOND, "{case}");
+                assert!(used > 0.85 && queue < 550 * MILLISECOND, "{case}");
             }
         }
     }

@@ -85,7 +85,8 @@ impl Script {
     fn calls(&mut self) -> Vec<String> {
         let mut calls = Vec::new();
         loop {
-            match self.follower.next(self.now) {
+            let examination = self.follower.examination(self.now);
+            match examination.unwrap_or_else(|| self.follower.next(self.now)) {
                 Action::Call { lane, voter, .. } => calls.push(format!("{lane:?} {voter}")),
                 Action::FetchVoters => {
                     let voters = Vec::from(["a", "b", "c"].map(str::to_owned));
