@@ -23,10 +23,6 @@ pub(crate) trait LayerHandle: Send + Sync + 'static {
 
 /// The state of a node's features, with one value for each type.
 #[derive(Default)]
-#[cfg_attr(
-    not(feature = "layers"),
-    expect(dead_code, reason = "only the built-in layers have state")
-)]
 pub(crate) struct Features(Vec<(TypeId, Feature)>);
 
 type Feature = Arc<dyn Any + Send + Sync>;
