@@ -515,15 +515,12 @@ fn sf_692_a_returning_member_gets_missed_events_and_a_new_member_gets_no_history
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_snapshot_that_knows_only_the_newest_time_is_caught() {
-    let wrong = faults_of(
-        Story {
-            as_serf: true,
-            ..CRASHES
-        },
-        40..55,
-    );
-    assert!(
-        wrong.iter().any(|fault| fault.contains("never delivered")),
-        "{wrong:?}"
-    );
+    let story = Story {
+        as_serf: true,
+        ..CRASHES
+    };
+    // Few seeds show the fault, and any change of the protocol's random choices selects others.
+    let batches = (0..20).map(|batch| 15 * batch..15 * (batch + 1));
+    let mut faults = batches.flat_map(|seeds| faults_of(story, seeds));
+    assert!(faults.any(|fault| fault.contains("never delivered")));
 }
