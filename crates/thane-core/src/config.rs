@@ -181,6 +181,7 @@ pub const USER_EVENT_BYTES_MAX: usize = 9216;
 /// Maximum value of a duration setting: about 292 years, as in Serf. Multiplied by any factor, it
 /// stays far below the limit of a [`Duration`].
 const SPAN_MAX: Duration = Duration::from_nanos(i64::MAX as u64);
+/// The probe interval of memberlist's `wan` profile, by which that profile is also recognized.
 const WAN_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum value of a multiplier or fan-out setting.
 const FACTOR_MAX: u64 = 10_000;
