@@ -2,6 +2,7 @@
 
 mod aliases;
 mod counters;
+mod crashes;
 mod draft;
 mod entry;
 pub(crate) mod expiry;
@@ -31,7 +32,7 @@ use tokio::time::timeout;
 use self::aliases::Aliases;
 pub use self::counters::Counters;
 use self::counters::Tally;
-use self::draft::{Changes, Draft, validate_addresses};
+use self::draft::{Changes, Draft, Timers, validate_addresses};
 pub(crate) use self::entry::Defined;
 use self::entry::Entry;
 pub use self::external::{External, ExternalCheck, ExternalPart};
@@ -169,6 +170,8 @@ pub(crate) struct Shared {
     /// changes.
     changing: Arc<tokio::sync::Mutex<()>>,
     state: Mutex<State>,
+    /// Changes only while a change is drafted, so that heartbeats and exits have one order.
+    heirs: Mutex<heirs::Heirs<Arc<ServiceSpec>>>,
     /// Wakes the driver when the schedule has changed.
     pub(crate) rescheduled: Notify,
     /// Whether a client has registered anything.
@@ -187,7 +190,6 @@ pub(crate) struct State {
     aliases: Aliases,
     /// The registrations whose processes have an open connection.
     attached: Vec<(Owner, Arc<ServiceSpec>)>,
-    heirs: heirs::Heirs<Arc<ServiceSpec>>,
     /// Entries whose last write or latest output has not reached the disk.
     pub(crate) behind: BTreeSet<RecordId>,
     /// Entries with a TTL check whose new expiry has not been written.
@@ -233,6 +235,7 @@ impl Registry {
             node: node.clone(),
             changing: Arc::default(),
             state: Mutex::default(),
+            heirs: Mutex::default(),
             rescheduled: Notify::new(),
             has_programs: watch::Sender::new(false),
             applied: watch::Sender::new(0),
@@ -259,7 +262,7 @@ impl Registry {
             }
         }
         let order = shared.changing.lock().await;
-        shared.apply(restored);
+        shared.apply(restored, Timers::default());
         drop(order);
         shared.expire_overdue().await;
         let external = external::start(node.services().external()).await;
@@ -558,7 +561,7 @@ impl Shared {
             draft.finish()?
         };
         if changes.writes.is_empty() {
-            self.apply(changes.entries);
+            self.apply(changes.entries, changes.timers);
             self.state().behind.extend(changes.unsaved);
             return Ok(());
         }
@@ -581,6 +584,7 @@ impl Shared {
             entries,
             writes,
             unsaved: _,
+            timers,
         } = changes;
         let written = writes.iter().map(|write| write.id.clone()).collect_set();
         let mut writing = std::pin::pin!(self.announce(writes));
@@ -592,7 +596,7 @@ impl Shared {
         {
             return Err(error.clone().into());
         }
-        self.apply(entries);
+        self.apply(entries, timers);
         self.state().behind.extend(written.iter().cloned());
         drop(order);
         let result = match (result, disk) {
@@ -667,10 +671,25 @@ impl Shared {
         _ = saving.await;
     }
 
-    fn apply(&self, changed: BTreeMap<RecordId, Option<Entry>>) {
+    fn apply(&self, changed: BTreeMap<RecordId, Option<Entry>>, timers: Timers) {
         let now = self.now();
         let has_programs = changed.values().flatten().any(Entry::is_client_registered);
-        self.state().apply(changed, now);
+        let wakes_driver = !timers.renewed.is_empty();
+
+        let mut state = self.state();
+        for check in &timers.restarted {
+            state.schedule.remove(check);
+        }
+        state.apply(changed, now);
+        for check in &timers.passed {
+            state.schedule.reported(check, Health::Passing, now);
+        }
+        state.renewed.extend(timers.renewed);
+        drop(state);
+
+        if wakes_driver {
+            self.rescheduled.notify_one();
+        }
         self.applied.send_modify(|count| *count += 1);
         self.has_programs
             .send_if_modified(|had| has_programs && !std::mem::replace(had, true));

@@ -64,11 +64,8 @@ pub(crate) async fn run(shared: Arc<Shared>, tls: super::CheckTls) {
         if !expired.is_empty() {
             log(shared.expire(&expired).await);
         }
-        for service in deregistered {
-            tracing::info!(target: "thane::services", "deregistered the service {service:?}: it was critical for too long");
-            log(shared
-                .change_soon(|draft| draft.remove_service(&service))
-                .await);
+        if !deregistered.is_empty() {
+            log(shared.remove_critical(&deregistered).await);
         }
         if uptime_at <= now {
             uptime_at = now + UPTIME_INTERVAL;
@@ -163,6 +160,7 @@ impl Shared {
             for check in checks
                 .iter()
                 .filter(|check| draft.schedule().is_expired(check))
+                .filter(|check| !draft.has_lost_owner(check))
                 .collect::<Vec<_>>()
             {
                 let previous = draft.output(check).unwrap_or_default();

@@ -27,6 +27,18 @@ pub(crate) struct Draft<'a> {
     rewritten: BTreeSet<RecordId>,
     /// Entries whose latest report has not been saved to disk.
     unsaved: BTreeSet<RecordId>,
+    pub(super) timers: Timers,
+}
+
+/// What a change means for the schedule of checks, beyond what its entries show.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    /// Checks that start over although their definition is unchanged.
+    pub(super) restarted: Vec<String>,
+    /// TTL checks that have passed.
+    pub(super) passed: Vec<String>,
+    /// Entries whose new expiry has to be saved.
+    pub(super) renewed: Vec<RecordId>,
 }
 
 /// The writes and changes that result from a finished draft.
@@ -35,6 +47,7 @@ pub(super) struct Changes {
     pub(super) entries: BTreeMap<RecordId, Option<Entry>>,
     pub(super) writes: Vec<Write>,
     pub(super) unsaved: BTreeSet<RecordId>,
+    pub(super) timers: Timers,
 }
 
 impl<'a> Draft<'a> {
@@ -46,6 +59,7 @@ impl<'a> Draft<'a> {
             checks,
             rewritten,
             unsaved,
+            timers: Timers::default(),
         }
     }
 
@@ -151,6 +165,7 @@ impl<'a> Draft<'a> {
         entry.about = About::Service(Arc::new(service));
         entry.source = source;
         entry.owner = None;
+        entry.is_released = false;
     }
 
     pub(super) fn override_tags(
@@ -404,6 +419,7 @@ impl<'a> Draft<'a> {
             entries: self.entries,
             writes,
             unsaved: self.unsaved,
+            timers: self.timers,
         })
     }
 }

@@ -19,6 +19,8 @@ pub(super) struct Entry {
     pub(super) source: Source,
     /// The process that has [claimed](super::Registry::claim) the service.
     pub(super) owner: Option<Owner>,
+    /// Whether that process has deregistered, so that only maintenance has kept the entry.
+    pub(super) is_released: bool,
     /// The originally registered tags, if they have been overridden.
     pub(super) registered_tags: Option<Vec<String>>,
     /// The check definitions, by check ID. Maintenance checks and external checks have no
@@ -61,6 +63,7 @@ impl Entry {
             about,
             source,
             owner: None,
+            is_released: false,
             registered_tags: None,
             defined: BTreeMap::new(),
         }
@@ -234,6 +237,7 @@ impl Entry {
         };
         self.source == other.source
             && self.owner == other.owner
+            && self.is_released == other.is_released
             && self.registered_tags == other.registered_tags
             && self.defined.len() == other.defined.len()
             && defined(self) == defined(other)

@@ -48,6 +48,10 @@ impl Expiry {
         (Self::after(ttl, now)..=Self::new(ttl, now)).contains(&self)
     }
 
+    pub(super) fn elapsed(self, now: SystemTime) -> Duration {
+        Duration::from_millis(Self::after(Duration::ZERO, now).0.saturating_sub(self.0))
+    }
+
     pub(super) fn remaining(self, now: SystemTime) -> Duration {
         Duration::from_millis(self.0.saturating_sub(Self::after(Duration::ZERO, now).0))
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use thane::kv::WriteError;
 use thane::services::{Health, RecordId};
+use thane::sync::lock;
 use tokio::time::Instant;
 
 use super::draft::Draft;
@@ -24,6 +25,15 @@ const STOPPED: &str = "The process has stopped; the instance is kept because it 
 /// Identifies the process behind a registration. A later registration has a higher number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner(pub u64);
+
+impl Owner {
+    /// The number of a process that starts now: the Unix time in microseconds. The clock keeps owners
+    /// in order even if the agent loses its disk, or is down while a process starts.
+    pub fn from_clock() -> Self {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        Self(now.unwrap_or_default().as_micros() as u64)
+    }
+}
 
 /// The result of [`Registry::claim`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,35 +81,23 @@ impl Registry {
         let shared = &self.0.shared;
         shared.node.ensure_admitted().map_err(WriteError::from)?;
 
-        if owner.is_none() {
-            shared
-                .change(Disk::Later, |draft| {
-                    draft.forget_dead_probes(spec.id());
-                    Ok(())
-                })
-                .await?;
-        }
-
         let mut claim = Claim {
             owner: Owner(0),
             is_active: false,
         };
         let disk = owner.map_or(Disk::Awaited, |_| Disk::Later);
-        shared
-            .change(disk, |draft| {
-                claim = draft.claim(spec, owner)?;
-                Ok(())
-            })
-            .await?;
-        let candidate = Arc::new(spec.clone());
-        shared
-            .state()
-            .heirs
-            .heartbeat(Instant::now(), spec.id(), claim.owner, ttl, candidate);
-        if claim.is_active {
-            self.pass_ttls(spec).await?;
+        // This is a single change, so that no part of it can follow the close of the connection.
+        let change = shared.change(disk, |draft| {
+            claim = draft.claim(spec, owner)?;
+            let candidate = Arc::new(spec.clone());
+            lock(&shared.heirs).heartbeat(Instant::now(), spec.id(), claim.owner, ttl, candidate);
+            Ok(())
+        });
+        let result = change.await;
+        if result.is_err() {
+            lock(&shared.heirs).remove(spec.id(), claim.owner);
         }
-        Ok(claim)
+        result.map(|()| claim)
     }
 
     /// Removes a service, unless another process owns it or is waiting for it.
@@ -126,50 +124,21 @@ impl Registry {
     }
 
     async fn vacate(&self, id: &str, owner: Owner, exit: Exit) -> Result<(), RegistryError> {
-        self.0.shared.state().heirs.remove(id, owner);
-        let mut heir = None;
         self.change(|draft| {
-            let Some(entry) = draft
-                .entry(&RecordId::service(id))
-                .filter(|it| it.owner == Some(owner))
-            else {
+            let mut heirs = lock(&self.0.shared.heirs);
+            heirs.remove(id, owner);
+            let entry = draft.entry(&RecordId::service(id));
+            if entry.is_none_or(|entry| entry.owner != Some(owner)) {
                 return Ok(());
-            };
-            let checks: Vec<_> = entry.ttl_checks().cloned().collect();
-            let is_in_maintenance = entry.checks().iter().any(is_maintenance);
-            heir = draft.state.heirs.newest(Instant::now(), id);
-            match &heir {
-                Some((heir, spec)) => draft.register_for(*heir, spec)?,
-                None if exit == Exit::Released && !is_in_maintenance => draft.remove_service(id)?,
-                None => {
-                    let output = if exit == Exit::Released {
-                        STOPPED
-                    } else {
-                        CLOSED
-                    };
-                    for check in checks {
-                        draft.set_result(&check, Health::Critical, output.to_owned());
-                    }
-                }
             }
+            let Some((heir, spec)) = heirs.newest(Instant::now(), id) else {
+                return draft.abandon(id, exit);
+            };
+            draft.register_for(heir, &spec)?;
+            draft.pass_ttls(&spec);
             Ok(())
         })
-        .await?;
-        match heir {
-            Some((_, spec)) => self.pass_ttls(&spec).await,
-            None => Ok(()),
-        }
-    }
-
-    async fn pass_ttls(&self, spec: &ServiceSpec) -> Result<(), RegistryError> {
-        for (check, _) in ttl_checks(spec) {
-            match self.report(&check, Health::Passing, String::new()).await {
-                // Another request has just replaced or removed the service.
-                Err(RegistryError::UnknownCheck(_)) => {}
-                result => result?,
-            }
-        }
-        Ok(())
+        .await
     }
 }
 
@@ -206,23 +175,66 @@ impl Draft<'_> {
         let entry = self.entry(&RecordId::service(spec.id()));
         let current = entry.and_then(|entry| entry.owner);
         let owner = known.unwrap_or_else(|| {
-            // The clock keeps owners in order even if the agent loses its disk.
-            let clock = SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .unwrap_or_default()
-                .as_micros() as u64;
-            Owner(current.map_or(clock, |Owner(last)| clock.max(last.saturating_add(1))))
+            let successor = current.map(|Owner(last)| Owner(last.saturating_add(1)));
+            Owner::from_clock().max(successor.unwrap_or(Owner(0)))
         });
 
         let is_vacant = entry.is_none_or(Entry::is_vacant);
         let is_active =
             known.is_none() || is_vacant || current.is_some_and(|current| current <= owner);
-        let is_registered = current == Some(owner)
-            && ttl_checks(spec).all(|(check, _)| self.definition(&check).is_some());
-        if is_active && !is_registered {
+        if !is_active {
+            return Ok(Claim { owner, is_active });
+        }
+
+        let is_owner = current == Some(owner) && entry.is_some_and(|entry| !entry.is_released);
+        if !is_owner {
+            self.forget_dead_probes(spec.id());
+        }
+        let has_checks = ttl_checks(spec).all(|(check, _)| self.definition(&check).is_some());
+        if !is_owner || !has_checks {
             self.register_for(owner, spec)?;
         }
+        self.pass_ttls(spec);
         Ok(Claim { owner, is_active })
+    }
+
+    fn pass_ttls(&mut self, spec: &ServiceSpec) {
+        for (check, _) in ttl_checks(spec) {
+            self.set_result(&check, Health::Passing, String::new());
+            let renewed = self.renew(&check, SystemTime::now());
+            self.timers.renewed.extend(renewed);
+            self.timers.passed.push(check);
+        }
+    }
+
+    /// Handles the exit of an owner that has no heir.
+    fn abandon(&mut self, id: &str, exit: Exit) -> Result<(), RegistryError> {
+        let Some(entry) = self.edit(&RecordId::service(id)) else {
+            return Ok(());
+        };
+        let output = match exit {
+            Exit::Disconnected => CLOSED,
+            Exit::Released if entry.is_in_maintenance() => STOPPED,
+            Exit::Released => return self.remove_service(id),
+        };
+        // A process closes its connection after it has deregistered, which is no crash.
+        if entry.is_released {
+            return Ok(());
+        }
+        entry.is_released = exit == Exit::Released;
+        for check in entry.ttl_checks().cloned().collect::<Vec<_>>() {
+            self.set_result(&check, Health::Critical, output.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Whether a check belongs to a process that is known to be gone. Its output has the cause.
+    pub(crate) fn has_lost_owner(&self, check: &str) -> bool {
+        let entry = self.home(check).and_then(|home| self.entry(&home));
+        let check = entry
+            .filter(|entry| entry.owner.is_some())
+            .and_then(|entry| entry.check(check));
+        check.is_some_and(|check| check.health == Health::Critical && !check.output.is_empty())
     }
 
     /// A probe that a dead process has passed says nothing about its successor.
@@ -239,6 +251,7 @@ impl Draft<'_> {
             .filter(|check| entry.ttl_checks().all(|ttl| ttl != *check));
         for check in probes.cloned().collect::<Vec<_>>() {
             self.remove_check(&check);
+            self.timers.restarted.push(check);
         }
     }
 
@@ -252,7 +265,12 @@ impl Draft<'_> {
 }
 
 impl Entry {
-    fn is_vacant(&self) -> bool {
+    pub(super) fn is_in_maintenance(&self) -> bool {
+        self.checks().iter().any(is_maintenance)
+    }
+
+    /// Whether the process has exited or stopped sending heartbeats.
+    pub(super) fn is_vacant(&self) -> bool {
         self.ttl_checks()
             .filter_map(|id| self.check(id))
             .any(|it| it.health == Health::Critical)

@@ -34,6 +34,8 @@ struct Stored {
     registered_tags: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_released: bool,
     checks: Vec<StoredCheck>,
     /// A restart before this time follows a short downtime.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,6 +107,7 @@ impl Entry {
             is_from_file: self.source == Source::File,
             registered_tags: self.registered_tags.clone(),
             owner: self.owner.map(|owner| owner.0),
+            is_released: self.is_released,
             checks: checks.collect(),
             grace_until: self
                 .defined
@@ -138,6 +141,7 @@ impl Entry {
         entry.checks_mut().sort_indirect_by(|a, b| a.id.cmp(&b.id));
         entry.registered_tags = stored.registered_tags;
         entry.owner = stored.owner.map(Owner);
+        entry.is_released = stored.is_released;
         let mut defined = BTreeMap::new();
         for StoredCheck {
             definition,

@@ -22,8 +22,8 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-pub use self::files::CheckTls;
 use self::files::Loaded;
+pub use self::files::{CheckTls, unusable_pair};
 use super::connect::{Problem, is_agent_error};
 
 /// How long the contents of the [files](CheckTls) are cached.
