@@ -1,22 +1,33 @@
 //! The DNS servers for other domains.
 
+mod health;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use domain::base::iana::{Rcode, Rtype};
 use domain::base::{Header, Message, MessageBuilder};
 use domain::rdata::{A, Aaaa};
+use thane::sync::lock;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use self::health::Health;
 use crate::Name;
 use crate::query::Transport;
 
-/// Maximum number of concurrent queries to recursors. Additional queries fail immediately.
-const OUTSTANDING_MAX: usize = 512;
+/// Maximum number of concurrent UDP queries for other domains. Additional queries fail immediately.
+pub(crate) const FORWARDED_PACKETS_MAX: usize = 512;
+/// The same for TCP. Each holds a client's connection, and the other half of those must stay free for
+/// our own names.
+const FORWARDED_STREAMS_MAX: usize = 128;
+/// Maximum number of concurrent lookups of the host names in our own responses. Further responses
+/// leave that to the client.
+const HOST_LOOKUPS_MAX: usize = 128;
 /// How long to wait for a recursor before trying the next. (Consul: `recursor_timeout`.)
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The UDP payload size that this server advertises in its own queries. Packets of this size are
@@ -25,18 +36,32 @@ const PACKET_BYTES: u16 = 1232;
 /// Maximum number of addresses to use for one host.
 const ADDRESSES_MAX: usize = 16;
 
-/// The recursors, in the order in which they are tried.
+/// The recursors, in the configured order.
 #[derive(Debug)]
 pub(crate) struct Recursors {
-    servers: Vec<SocketAddr>,
-    outstanding: Semaphore,
+    servers: Vec<Arc<Recursor>>,
+    forwarded_packets: Semaphore,
+    forwarded_streams: Semaphore,
+    host_lookups: Semaphore,
+}
+
+#[derive(Debug)]
+pub(crate) struct Recursor {
+    pub(crate) addr: SocketAddr,
+    pub(crate) health: Mutex<Health>,
 }
 
 impl Recursors {
-    pub(crate) fn new(servers: Vec<SocketAddr>) -> Self {
+    pub(crate) fn new(servers: &[SocketAddr]) -> Self {
+        let servers = servers.iter().map(|&addr| {
+            let health = Mutex::default();
+            Arc::new(Recursor { addr, health })
+        });
         Self {
-            servers,
-            outstanding: Semaphore::new(OUTSTANDING_MAX),
+            servers: servers.collect(),
+            forwarded_packets: Semaphore::new(FORWARDED_PACKETS_MAX),
+            forwarded_streams: Semaphore::new(FORWARDED_STREAMS_MAX),
+            host_lookups: Semaphore::new(HOST_LOOKUPS_MAX),
         }
     }
 
@@ -44,45 +69,49 @@ impl Recursors {
         self.servers.is_empty()
     }
 
+    pub(crate) fn servers(&self) -> &[Arc<Recursor>] {
+        &self.servers
+    }
+
     /// Returns the first successful response, otherwise the last failure, or `None` if no server
     /// responds. A response longer than `answer_bytes_max` is truncated and marked accordingly.
-    pub(crate) async fn ask(
+    pub(crate) async fn forward(
         &self,
         question: &[u8],
         transport: Transport,
         answer_bytes_max: usize,
     ) -> Option<Vec<u8>> {
-        let _permit = self.outstanding.try_acquire().ok()?;
-        let mut failure = None;
-        for server in &self.servers {
-            let queried = async {
-                match transport {
-                    Transport::Udp => by_packet(*server, question, answer_bytes_max).await,
-                    Transport::Tcp => by_stream(*server, question).await,
-                }
-            };
-            match timeout(QUERY_TIMEOUT, queried)
-                .await
-                .unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))
-            {
-                Ok(answer) => {
-                    let rcode = Header::for_message_slice(&answer).rcode();
-                    if matches!(rcode, Rcode::NOERROR | Rcode::NXDOMAIN) {
-                        return Some(answer);
-                    }
-                    failure = Some(answer);
-                }
-                Err(error) => {
-                    tracing::debug!(target: "agent.dns", "recursor {server} did not respond: {error}");
-                }
-            }
-        }
-        failure
+        let places = match transport {
+            Transport::Udp => &self.forwarded_packets,
+            Transport::Tcp => &self.forwarded_streams,
+        };
+        let _permit = places.try_acquire().ok()?;
+        let (responsive, silent) = self.by_health();
+        // A silent server is the last resort only if there is no other: waiting for it would hold
+        // this place, and delay a failure that the client could act on.
+        let servers = if responsive.is_empty() {
+            silent
+        } else {
+            responsive
+        };
+        ask(&servers, question, transport, answer_bytes_max).await
+    }
+
+    /// Returns the servers that respond, and those that are silent. Probes the latter.
+    fn by_health(&self) -> (Vec<&Arc<Recursor>>, Vec<&Arc<Recursor>>) {
+        self.servers.iter().for_each(Recursor::probe_if_due);
+        let now = Instant::now();
+        self.servers
+            .iter()
+            .partition(|server| !lock(&server.health).is_silent(now))
     }
 
     /// Resolves a host to addresses of one type, or of both types for [`Rtype::ANY`].
     pub(crate) async fn addresses(&self, host: &Name, rtype: Rtype) -> Vec<IpAddr> {
         let mut ips = Vec::new();
+        let Ok(_permit) = self.host_lookups.try_acquire() else {
+            return ips;
+        };
         for one in [Rtype::A, Rtype::AAAA]
             .into_iter()
             .filter(|family| [*family, Rtype::ANY].contains(&rtype))
@@ -90,20 +119,85 @@ impl Recursors {
             let Some(question) = question(host, one) else {
                 continue;
             };
-            let mut answer = self
-                .ask(&question, Transport::Udp, PACKET_BYTES.into())
-                .await;
+            // The response is complete without these addresses, so it waits for no silent server.
+            let (servers, _silent) = self.by_health();
+            let mut answer = ask(&servers, &question, Transport::Udp, PACKET_BYTES.into()).await;
             if answer
                 .as_deref()
                 .is_some_and(|answer| Header::for_message_slice(answer).tc())
             {
-                answer = self
-                    .ask(&question, Transport::Tcp, usize::from(u16::MAX))
-                    .await;
+                answer = ask(&servers, &question, Transport::Tcp, usize::from(u16::MAX)).await;
             }
             ips.extend(answer.map(|answer| read(&answer)).unwrap_or_default());
         }
         ips
+    }
+}
+
+/// Tries these servers in turn. The result is as for [`Recursors::forward`].
+async fn ask(
+    servers: &[&Arc<Recursor>],
+    question: &[u8],
+    transport: Transport,
+    answer_bytes_max: usize,
+) -> Option<Vec<u8>> {
+    let mut failure = None;
+    for server in servers {
+        let Some(answer) = server.query(question, transport, answer_bytes_max).await else {
+            // If only this name is slow, the probe's response clears the server before the next lookup.
+            server.probe_if_due();
+            continue;
+        };
+        let rcode = Header::for_message_slice(&answer).rcode();
+        if matches!(rcode, Rcode::NOERROR | Rcode::NXDOMAIN) {
+            return Some(answer);
+        }
+        failure = Some(answer);
+    }
+    failure
+}
+
+impl Recursor {
+    async fn query(
+        &self,
+        question: &[u8],
+        transport: Transport,
+        answer_bytes_max: usize,
+    ) -> Option<Vec<u8>> {
+        let sent = Instant::now();
+        lock(&self.health).sent(sent);
+        let queried = async {
+            match transport {
+                Transport::Udp => by_packet(self.addr, question, answer_bytes_max).await,
+                Transport::Tcp => by_stream(self.addr, question).await,
+            }
+        };
+        let result = timeout(QUERY_TIMEOUT, queried).await;
+        match result.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into())) {
+            Ok(answer) => {
+                lock(&self.health).responded();
+                Some(answer)
+            }
+            Err(error) => {
+                tracing::debug!(target: "agent.dns", "recursor {} did not respond: {error}", self.addr);
+                lock(&self.health).query_failed(sent, Instant::now());
+                None
+            }
+        }
+    }
+
+    /// Asks a silent server for `localhost`, which it can answer or refuse without any other server.
+    fn probe_if_due(self: &Arc<Self>) {
+        if !lock(&self.health).take_probe(Instant::now()) {
+            return;
+        }
+        let server = Arc::clone(self);
+        tokio::spawn(async move {
+            let question = question(&"localhost".parse().ok()?, Rtype::A)?;
+            server
+                .query(&question, Transport::Udp, PACKET_BYTES.into())
+                .await
+        });
     }
 }
 

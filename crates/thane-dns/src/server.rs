@@ -29,7 +29,7 @@ pub use self::datacenters::{answer_cells, answer_cells_in, answer_cells_with};
 use self::packets::{PacketSocket, Route};
 use self::responder::{Next, Responder, Unfinished};
 use crate::query::Transport;
-use crate::recursors::{read_message, write_message};
+use crate::recursors::{FORWARDED_PACKETS_MAX, read_message, write_message};
 use crate::zone::{Settings, SettingsError, Zone};
 
 /// Maximum size of a query. A typical query has about 50 bytes, or 300 with the longest name.
@@ -38,11 +38,11 @@ const QUESTION_BYTES_MAX: usize = 4096;
 const CONNECTIONS_MAX: usize = 256;
 /// Maximum time that a connection may be idle, or spend transferring one query or response.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of UDP queries waiting for recursors. Additional queries are dropped, and clients
-/// retry.
+/// Maximum number of UDP queries for our own names that wait, for example for another cell.
+/// Additional queries are dropped, and clients retry. Queries for other domains have separate places.
 const WAITING_MAX: usize = 512;
 /// Once this many queries are waiting, new queries no longer wait for the catalog to load. This
-/// reserves capacity for other domains.
+/// reserves capacity for the names that do not need it.
 const WAITING_FOR_CATALOG_MAX: usize = WAITING_MAX / 2;
 /// Delay after a socket error, so that a persistent error does not cause a busy loop.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
@@ -230,10 +230,12 @@ fn origin(client: SocketAddr) -> access::Origin {
 async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
     let mut buffer = vec![0; QUESTION_BYTES_MAX];
     let mut waiting = JoinSet::new();
+    let mut forwarded = JoinSet::new();
     loop {
         let received = tokio::select! {
             received = socket.receive(&mut buffer) => received,
             Some(_ended) = waiting.join_next() => continue,
+            Some(_ended) = forwarded.join_next() => continue,
         };
         let (length, route) = match received {
             Ok(received) => received,
@@ -256,11 +258,18 @@ async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
                     )
                     .await;
                 }
-                _ if waiting.len() >= WAITING_MAX => responder.counts.dropped(Transport::Udp),
                 unfinished => {
+                    let (tasks, places) = match unfinished {
+                        Unfinished::Whole { .. } => (&mut forwarded, FORWARDED_PACKETS_MAX),
+                        _ => (&mut waiting, WAITING_MAX),
+                    };
+                    if tasks.len() >= places {
+                        responder.counts.dropped(Transport::Udp);
+                        continue;
+                    }
                     let socket = Arc::clone(&socket);
                     let responder = Arc::clone(&responder);
-                    waiting.spawn(async move {
+                    tasks.spawn(async move {
                         let answer = responder
                             .finish(unfinished, Origin::Client(route.client.ip()))
                             .await;

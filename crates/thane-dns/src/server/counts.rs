@@ -1,5 +1,6 @@
 //! Counts of the requests that a server has handled.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant};
 use thane::sync::lock;
 
 use crate::query::Transport;
+use crate::recursors::Recursor;
 
 /// The outcomes of a request. The first six are in the order of their response codes (RFC 1035,
 /// section 4.1.1).
@@ -25,6 +27,7 @@ const TRANSPORTS: [&str; 2] = ["udp", "tcp"];
 pub struct RequestCounts(
     Arc<[[AtomicU64; OUTCOMES.len()]; TRANSPORTS.len()]>,
     Arc<Mutex<Truncations>>,
+    Vec<Arc<Recursor>>,
 );
 
 /// The truncated responses since the last request over TCP.
@@ -48,6 +51,18 @@ pub struct RequestCount {
 }
 
 impl RequestCounts {
+    pub(super) fn with_recursors(recursors: &[Arc<Recursor>]) -> Self {
+        Self(Arc::default(), Arc::default(), recursors.to_vec())
+    }
+
+    /// Returns each recursor, and whether it has failed a query within this time and not responded
+    /// since.
+    pub fn recursors(&self, within: Duration) -> impl Iterator<Item = (SocketAddr, bool)> {
+        let now = Instant::now();
+        let recursors = self.2.iter();
+        recursors.map(move |it| (it.addr, lock(&it.health).has_failed_within(within, now)))
+    }
+
     /// Returns the count of every combination of transport and outcome, including zeros.
     pub fn iter(&self) -> impl Iterator<Item = RequestCount> {
         TRANSPORTS

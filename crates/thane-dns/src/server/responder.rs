@@ -89,7 +89,8 @@ impl Responder {
         cells: Option<Cells>,
         authorizer: Authorizer,
     ) -> Self {
-        let recursors = Recursors::new(zone.settings.recursors.clone());
+        let recursors = Recursors::new(&zone.settings.recursors);
+        let counts = RequestCounts::with_recursors(recursors.servers());
         Self {
             catalog,
             zone,
@@ -98,7 +99,7 @@ impl Responder {
             authorizer,
             recursors,
             turns: Turns::default(),
-            counts: RequestCounts::default(),
+            counts,
         }
     }
 
@@ -268,7 +269,7 @@ impl Responder {
             Unfinished::Whole { query, question } => {
                 let answer = self
                     .recursors
-                    .ask(&question, query.transport(), query.answer_bytes_max)
+                    .forward(&question, query.transport(), query.answer_bytes_max)
                     .await;
                 answer.unwrap_or_else(|| self.failure(&query))
             }

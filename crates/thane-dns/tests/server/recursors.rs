@@ -1,6 +1,7 @@
 //! Queries for other domains, and services whose addresses are host names.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use domain::base::iana::{Rcode, Rtype};
 use domain::base::{Message, MessageBuilder, Name};
@@ -130,6 +131,34 @@ async fn other_domains_are_resolved_by_the_first_recursor_that_responds() {
             .flags,
         "QR AA RD RA"
     );
+}
+
+#[tokio::test]
+async fn a_silent_recursor_is_reported_and_no_longer_delays_lookups() {
+    let (settings, recursors) = with_recursors(&[Manner::Silent, Manner::Answers(1)]).await;
+    let (_node, server) = start(settings, Vec::new()).await;
+    assert_eq!(
+        ask(server.addr(), "example.com", Rtype::A).await.rcode,
+        "NOERROR"
+    );
+    let health: Vec<_> = server.request_counts().recursors(Duration::MAX).collect();
+    assert_eq!(
+        health,
+        [(recursors[0].addr, true), (recursors[1].addr, false)]
+    );
+
+    // Waiting for the first server each time would take over three minutes.
+    let lookups = async {
+        for _ in 0..100 {
+            assert_eq!(
+                ask(server.addr(), "example.com", Rtype::A).await.rcode,
+                "NOERROR"
+            );
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), lookups)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
