@@ -122,6 +122,20 @@ pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     }
 }
 
+/// Opens a connection on the real network, from this source address.
+pub(crate) async fn connect_from(source: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
+    let socket = match source {
+        IpAddr::V4(_) => tokio::net::TcpSocket::new_v4()?,
+        IpAddr::V6(_) => tokio::net::TcpSocket::new_v6()?,
+    };
+    socket.bind((source, 0).into())?;
+    let socket = socket.connect(to).await?;
+    #[cfg(feature = "testing")]
+    let socket = TcpStream::Real(socket);
+    keep_alive(&socket, crate::keepalive::DIALER_IDLE);
+    Ok(socket)
+}
+
 pub(crate) fn keep_alive(socket: &TcpStream, idle: Duration) {
     #[cfg(feature = "testing")]
     let TcpStream::Real(socket) = socket else {

@@ -9,6 +9,7 @@
 //! Between members that both support it, a stream is paced: its [`window`] keeps a large message from
 //! filling a slow line.
 
+mod dialer;
 mod pacer;
 mod pump;
 mod window;
@@ -24,10 +25,10 @@ use thane_core::{StreamFailure, StreamId};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
+pub(crate) use self::dialer::Dialer;
 use self::pump::{Ends, Write};
 pub(crate) use self::pump::{Framing, StreamEvent, What};
 use crate::error::describe;
-use crate::host::Host;
 use crate::secure::{self, DialError, Tls, TlsSocket};
 use crate::sockets::{TcpStream, send_promptly};
 
@@ -63,7 +64,7 @@ pub(crate) struct Streams {
     tasks_max: usize,
     /// Maximum time without progress while a stream that the core has closed is flushed.
     flush_max: Duration,
-    host: Host,
+    dialer: Dialer,
 }
 
 #[derive(Debug)]
@@ -78,7 +79,7 @@ struct Handle {
 }
 
 impl Streams {
-    pub(crate) fn new(host: Host, flush_max: Duration) -> Self {
+    pub(crate) fn new(dialer: Dialer, flush_max: Duration) -> Self {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         Self {
             events,
@@ -87,7 +88,7 @@ impl Streams {
             open: BTreeMap::new(),
             tasks_max: TASKS_MAX,
             flush_max,
-            host,
+            dialer,
         }
     }
 
@@ -99,9 +100,9 @@ impl Streams {
         timeout: Duration,
         framing: Framing,
     ) -> Result<(), Overflow> {
-        let host = self.host.clone();
+        let dialer = self.dialer.clone();
         self.spawn(stream, false, move |ends| async move {
-            match tokio::time::timeout(timeout, host.connect(to)).await {
+            match tokio::time::timeout(timeout, dialer.connect(to)).await {
                 Ok(Ok(socket)) => {
                     if ends.report(What::Connected).await {
                         ends.run_dialed(socket, framing).await;
@@ -123,9 +124,9 @@ impl Streams {
         tls: Tls,
         hello: Bytes,
     ) -> Result<(), Overflow> {
-        let host = self.host.clone();
+        let dialer = self.dialer.clone();
         let greet = Box::pin(async move {
-            let socket = host
+            let socket = dialer
                 .connect(to)
                 .await
                 .map_err(|error| What::Failed(connect_failure(&error)))?;

@@ -20,7 +20,7 @@ use crate::notice_limit::NoticeLimit;
 use crate::recorded_node::RecordedNode;
 use crate::secure::{Secure, Tls};
 use crate::snapshot::{self, SnapshotWriter};
-use crate::streams::Streams;
+use crate::streams::{Dialer, Streams};
 
 /// Maximum size of a UDP payload.
 const PACKET_BYTES_MAX: usize = 65_535;
@@ -95,13 +95,14 @@ pub(crate) fn prepare(
             count: names.count(),
         },
     );
+    let dialer = Dialer::new(host, sockets.addr.ip());
     let driver = Box::new(Driver {
         core,
         start,
         sockets,
         address_watch,
         packet: Vec::with_capacity(PACKET_BYTES_MAX),
-        streams: Streams::new(host, flush_max),
+        streams: Streams::new(dialer, flush_max),
         admission,
         secure: tls.map(|tls| Box::new(Secure::new(tls, flush_max))),
         commands,

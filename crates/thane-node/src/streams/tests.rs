@@ -40,7 +40,7 @@ async fn all_tasks_end(streams: &mut Streams) {
 
 #[tokio::test]
 async fn written_data_arrives_before_the_close() {
-    let mut streams = Streams::new(Host::default(), DEADLINE);
+    let mut streams = Streams::new(dialer(), DEADLINE);
     let mut peer = connected(&mut streams).await;
     let large = vec![7; 3 << 20];
     streams.write(ID, b"first".to_vec().into()).unwrap();
@@ -57,7 +57,7 @@ async fn written_data_arrives_before_the_close() {
 
 #[tokio::test]
 async fn both_directions_work_and_the_peers_close_is_reported() {
-    let mut streams = Streams::new(Host::default(), DEADLINE);
+    let mut streams = Streams::new(dialer(), DEADLINE);
     let (listener, addr) = listener().await;
     let mut peer = TcpStream::connect(addr).await.unwrap();
     let (socket, _) = listener.accept().await.unwrap();
@@ -82,7 +82,7 @@ async fn both_directions_work_and_the_peers_close_is_reported() {
 
 #[tokio::test]
 async fn a_refused_connection_is_reported_with_gos_wording() {
-    let mut streams = Streams::new(Host::default(), DEADLINE);
+    let mut streams = Streams::new(dialer(), DEADLINE);
     // Reserve the port without listening on it.
     let held = tokio::net::TcpSocket::new_v4().unwrap();
     held.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -99,7 +99,7 @@ async fn a_refused_connection_is_reported_with_gos_wording() {
 
 #[tokio::test]
 async fn a_broken_stream_is_reported() {
-    let mut streams = Streams::new(Host::default(), DEADLINE);
+    let mut streams = Streams::new(dialer(), DEADLINE);
     let peer = connected(&mut streams).await;
     let peer = peer.into_std().unwrap();
     // With a linger time of zero, closing resets the connection.
@@ -116,7 +116,7 @@ async fn a_broken_stream_is_reported() {
 
 #[tokio::test]
 async fn a_stream_closed_while_connecting_ends_immediately() {
-    let mut streams = Streams::new(Host::default(), DEADLINE);
+    let mut streams = Streams::new(dialer(), DEADLINE);
     let (_listener, addr) = listener().await;
     streams.dial(ID, addr, DEADLINE, Framing::Raw).unwrap();
     streams.close(ID);
@@ -129,7 +129,7 @@ async fn a_stream_closed_while_connecting_ends_immediately() {
 
 #[tokio::test]
 async fn a_peer_that_does_not_read_is_disconnected() {
-    let mut streams = Streams::new(Host::default(), Duration::from_millis(50));
+    let mut streams = Streams::new(dialer(), Duration::from_millis(50));
     // The peer stays open but never reads, and the write exceeds the kernel's buffers.
     let _peer = connected(&mut streams).await;
     streams.write(ID, vec![0; 64 << 20].into()).unwrap();
@@ -140,7 +140,7 @@ async fn a_peer_that_does_not_read_is_disconnected() {
 #[tokio::test]
 async fn a_peer_that_floods_waits_for_the_driver() {
     const BYTES: usize = 48 << 20;
-    let mut streams = Streams::new(Host::default(), DEADLINE);
+    let mut streams = Streams::new(dialer(), DEADLINE);
     let mut peer = connected(&mut streams).await;
     let flood = tokio::spawn(async move {
         peer.write_all(&vec![1; BYTES]).await.unwrap();
@@ -174,7 +174,7 @@ async fn a_peer_that_floods_waits_for_the_driver() {
 
 #[tokio::test]
 async fn too_many_writes_are_refused_and_so_are_too_many_streams() {
-    let mut streams = Streams::new(Host::default(), DEADLINE);
+    let mut streams = Streams::new(dialer(), DEADLINE);
     let _peer = connected(&mut streams).await;
     let mut written = 0;
     while streams.write(ID, vec![0; 1 << 20].into()).is_ok() {
@@ -201,4 +201,8 @@ async fn too_many_writes_are_refused_and_so_are_too_many_streams() {
     );
     streams.shutdown().await;
     assert!(streams.has_room());
+}
+
+fn dialer() -> Dialer {
+    Dialer::new(crate::host::Host::default(), [0; 4].into())
 }
