@@ -13,32 +13,63 @@ pub struct ControlGroup {
     pub used: u64,
 }
 
+/// The names of the memory controller's files and statistics, which differ between versions.
+struct Layout {
+    mount: &'static str,
+    limits: &'static [&'static str],
+    used: &'static str,
+    cached: [&'static str; 2],
+}
+
+const V1: Layout = Layout {
+    mount: "sys/fs/cgroup/memory",
+    limits: &["memory.limit_in_bytes"],
+    used: "memory.usage_in_bytes",
+    cached: ["total_inactive_file", "total_active_file"],
+};
+const V2: Layout = Layout {
+    mount: "sys/fs/cgroup",
+    // Above `memory.high`, the kernel throttles a process almost to a standstill.
+    limits: &["memory.max", "memory.high"],
+    used: "memory.current",
+    cached: ["inactive_file", "active_file"],
+};
+
 /// Returns the least of the machine's memory, the cgroups' limits and the limit of `ulimit -d`.
 pub fn limit(root: &Path) -> Option<u64> {
     let machine = fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
-    let limits = control_groups(root).into_iter().map(|group| group.limit);
-    let own = fs::read_to_string(root.join("proc/self/limits")).unwrap_or_default();
-    let data = own.lines().find_map(|line| {
-        line.strip_prefix("Max data size")?
-            .split_whitespace()
-            .next()?
-            .parse()
-            .ok()
-    });
+    let limits = control_groups(root).into_iter().chain(data_segment(root));
     limits
-        .chain(data)
+        .map(|group| group.limit)
         .chain(kilobytes(&machine, "MemTotal:"))
         .min()
 }
 
+/// Returns the limit of a cgroup or of `ulimit -d` that has the least room left.
+pub fn fullest_limit(root: &Path) -> Option<ControlGroup> {
+    let limits = control_groups(root).into_iter().chain(data_segment(root));
+    limits.min_by_key(|group| group.limit.saturating_sub(group.used))
+}
+
+/// Returns the limit of `ulimit -d`, if there is one, in the form of a cgroup.
+fn data_segment(root: &Path) -> Option<ControlGroup> {
+    let limits = fs::read_to_string(root.join("proc/self/limits")).ok()?;
+    let status = fs::read_to_string(root.join("proc/self/status")).unwrap_or_default();
+    Some(ControlGroup {
+        limit: number_after(&limits, "Max data size")?,
+        used: kilobytes(&status, "VmData:").unwrap_or(0),
+    })
+}
+
 /// Parses a line such as `MemAvailable:   12345 kB` into bytes.
 pub fn kilobytes(text: &str, name: &str) -> Option<u64> {
+    number_after(text, name)?.checked_mul(1024)
+}
+
+/// Returns the first number in the line that starts with `name`.
+fn number_after(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace()
-        .next()?
-        .parse::<u64>()
-        .ok()?
-        .checked_mul(1024)
+    line.split_whitespace().next()?.parse().ok()
 }
 
 /// Returns this process's cgroups (v1 or v2) and their ancestors, if they have a limit.
@@ -50,39 +81,41 @@ pub fn control_groups(root: &Path) -> Vec<ControlGroup> {
         let (Some(_), Some(kind), Some(path)) = (parts.next(), parts.next(), parts.next()) else {
             continue;
         };
-        let (top, limit, used, cached) = match kind {
-            "" => (
-                "sys/fs/cgroup",
-                "memory.max",
-                "memory.current",
-                "inactive_file ",
-            ),
-            kind if kind.split(',').any(|one| one == "memory") => (
-                "sys/fs/cgroup/memory",
-                "memory.limit_in_bytes",
-                "memory.usage_in_bytes",
-                "total_inactive_file ",
-            ),
+        let layout = match kind {
+            "" => &V2,
+            kind if kind.split(',').any(|one| one == "memory") => &V1,
             _ => continue,
         };
         // In a container, the path may be the host's. Only the root group exists then, and it is
         // the container's own.
-        for group in Path::new(path.trim_start_matches('/')).ancestors() {
-            let folder = root.join(top).join(group);
-            let text = |name: &str| fs::read_to_string(folder.join(name)).unwrap_or_default();
-            let number = |name: &str| text(name).trim().parse::<u64>().ok();
-            let Some(limit) = number(limit) else { continue };
-            let stat = text("memory.stat");
-            let cached = stat
-                .lines()
-                .find_map(|line| line.strip_prefix(cached)?.trim().parse::<u64>().ok());
-            let used = number(used)
-                .unwrap_or(0)
-                .saturating_sub(cached.unwrap_or(0));
-            groups.push(ControlGroup { limit, used });
-        }
+        let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
+        groups.extend(
+            ancestors.filter_map(|group| layout.read(&root.join(layout.mount).join(group))),
+        );
     }
     groups
+}
+
+impl Layout {
+    fn read(&self, directory: &Path) -> Option<ControlGroup> {
+        let text = |name: &str| fs::read_to_string(directory.join(name)).unwrap_or_default();
+        let number = |name: &str| text(name).trim().parse::<u64>().ok();
+        let statistics = text("memory.stat");
+        // Version 1 reports the limits of ancestors that a container cannot see.
+        let inherited = number_after(&statistics, "hierarchical_memory_limit");
+        let limit = self
+            .limits
+            .iter()
+            .filter_map(|name| number(name))
+            .chain(inherited)
+            .min()?;
+        let cached = self
+            .cached
+            .iter()
+            .filter_map(|name| number_after(&statistics, name));
+        let used = cached.fold(number(self.used).unwrap_or(0), u64::saturating_sub);
+        Some(ControlGroup { limit, used })
+    }
 }
 
 #[cfg(test)]
@@ -97,11 +130,31 @@ mod tests {
             ("proc/meminfo", "MemTotal: 8 kB", Some(8192)),
             ("sys/fs/cgroup/pod/agent/memory.max", "max", Some(8192)),
             ("sys/fs/cgroup/pod/memory.max", "4096", Some(4096)),
+            ("sys/fs/cgroup/pod/agent/memory.high", "3000", Some(3000)),
+            ("proc/self/cgroup", "4:memory:/hidden", Some(8192)),
+            (
+                "sys/fs/cgroup/memory/memory.stat",
+                "hierarchical_memory_limit 2000",
+                Some(2000),
+            ),
+            (
+                "proc/self/limits",
+                "Max data size  1000  unlimited  bytes",
+                Some(1000),
+            ),
         ] {
             let path = root.path().join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
             assert_eq!(limit(root.path()), expected, "{file}");
         }
+
+        let group = root.path().join("sys/fs/cgroup/memory");
+        let statistics =
+            "hierarchical_memory_limit 2000\ntotal_active_file 50\ntotal_inactive_file 50";
+        fs::write(group.join("memory.stat"), statistics).unwrap();
+        fs::write(group.join("memory.usage_in_bytes"), "1900").unwrap();
+        let fullest = fullest_limit(root.path()).unwrap();
+        assert_eq!((fullest.used, fullest.limit), (1800, 2000));
     }
 }
