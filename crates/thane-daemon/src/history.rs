@@ -2,13 +2,15 @@
 //! read. Each agent sees nearly everything, so the journal is not replicated.
 //!
 //! [`journal`] folds and bounds the entries without any IO, [`recorder`] feeds it, [`mod@file`] persists
-//! it, and [`story`] turns it into sentences.
+//! it, [`lines`] groups related entries, and [`story`] turns them into sentences.
 
 mod entry;
 mod file;
 mod gaps;
 mod journal;
+mod lines;
 mod members;
+mod reason;
 mod recorder;
 pub(crate) mod remote;
 mod services;
@@ -17,5 +19,6 @@ mod story;
 mod tests;
 
 pub(crate) use self::journal::Journal;
-pub(crate) use self::members::{accusers, reason};
+pub(crate) use self::members::accusers;
+pub(crate) use self::reason::Reason;
 pub(crate) use self::recorder::Recording;

@@ -15,6 +15,7 @@
 pub mod agent;
 mod audit_log;
 pub mod base64_key;
+mod compat;
 mod connection_limiter;
 mod drop_counters;
 pub mod events;

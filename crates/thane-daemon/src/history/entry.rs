@@ -6,15 +6,13 @@ use serde::{Deserialize, Serialize};
 use thane::Tags;
 use thane::access::{self, Level, Principal};
 
+use super::reason::{Explanation, Reason};
+
 /// Maximum length of a cause, in characters.
 const CAUSE_MAX: usize = 300;
 /// A long output travels apart from its check's status. For this many milliseconds, a failure may
 /// still show the previous output.
 const OUTPUT_DELAY: u64 = 2000;
-/// Separates the cause of a member's failure from its witnesses.
-pub(super) const SEEN_BY: &str = " (seen by ";
-/// The cause of an orderly [`Kind::AgentDown`].
-pub(super) const STOPPED: &str = "it was stopped";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -69,6 +67,18 @@ impl Kind {
 
     /// This agent's own problems, which end with its process.
     pub(super) const FAULTS: [Self; 3] = [Self::CutOff, Self::DiskFailed, Self::VoterStopped];
+
+    /// The changes of an instance's registration.
+    pub(super) const DEPLOYS: [Self; 3] = [Self::Registered, Self::Deregistered, Self::Changed];
+
+    /// Whether this is something that an operator does, and that may explain a later problem.
+    pub(super) fn is_change(self) -> bool {
+        Self::DEPLOYS.contains(&self)
+            || matches!(
+                self,
+                Self::Joined | Self::Left | Self::Restarted | Self::Maintenance
+            )
+    }
 
     pub(super) fn is_about_agent(self) -> bool {
         self <= Self::CutOff
@@ -156,6 +166,9 @@ pub(super) struct Entry {
     /// One subject, unless entries were merged. The cause belongs to the first.
     pub(super) subjects: Vec<Subject>,
     pub(super) cause: String,
+    /// The kind of the cause, if it is one of Thane's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) reason: Option<Reason>,
     /// The latest cause of a period that differed from the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) later_cause: Option<String>,
@@ -173,9 +186,24 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub(super) fn set_cause(&mut self, cause: &str) {
-        self.cause = shorten(cause, CAUSE_MAX);
+    pub(super) fn set_cause(&mut self, cause: impl Into<Explanation>) {
+        let Explanation { reason, text } = cause.into();
+        self.cause = shorten(&text, CAUSE_MAX);
+        self.reason = reason;
         self.later_cause = None;
+    }
+
+    /// Gives a reason to an entry from 0.1.3, which has only the sentence.
+    pub(super) fn classify(&mut self) {
+        let has_own_cause = self.kind == Kind::AgentDown || Kind::ABSENCES.contains(&self.kind);
+        if has_own_cause && self.reason.is_none() {
+            self.reason = crate::compat::v0_1_3::reason_of(&self.cause);
+        }
+    }
+
+    /// Whether two periods began for the same cause, apart from its details.
+    pub(super) fn has_same_cause(&self, other: &Self) -> bool {
+        self.reason == other.reason && (self.reason.is_some() || self.began_with(&other.cause))
     }
 
     /// Records the current cause of a period. The first one is kept, because later ones often come
@@ -195,7 +223,7 @@ impl Entry {
         }
     }
 
-    pub(super) fn began_with(&self, cause: &str) -> bool {
+    fn began_with(&self, cause: &str) -> bool {
         stable_words(&self.cause).eq(stable_words(cause))
     }
 
@@ -228,7 +256,8 @@ impl Entry {
             .tags
             .iter()
             .map(|(key, value)| 6 + key.len() + value.len());
-        160 + self.cause.len()
+        160 + self.reason.map_or(0, |_| 32)
+            + self.cause.len()
             + subjects
                 .chain(tags)
                 .chain(self.later_cause.iter().map(|it| 17 + it.len()))
@@ -307,11 +336,10 @@ pub(super) fn shorten(text: &str, chars_max: usize) -> String {
     format!("{text:.0$}...", chars_max - "...".len())
 }
 
-/// Drops the details that differ between repeats: witnesses, and numbers such as source ports and
+/// Drops the numbers that differ between repeats of a check's output, such as source ports and
 /// durations. A short number that stands alone is kept, because it may be a status or an exit code.
 fn stable_words(cause: &str) -> impl Iterator<Item = String> {
-    let reason = cause.split(SEEN_BY).next().unwrap_or_default();
-    reason.split_whitespace().map(|word| {
+    cause.split_whitespace().map(|word| {
         match word.trim_end_matches([':', ',', ';', '.']).parse::<u16>() {
             Ok(..1000) => word.to_owned(),
             _ => word.replace(char::is_numeric, ""),

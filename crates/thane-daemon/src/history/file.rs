@@ -42,7 +42,8 @@ pub(super) fn decode(bytes: &[u8], now: u64) -> anyhow::Result<Journal> {
     let mut journal = Journal::new(now);
     let mut damaged = 0;
     for line in bytes.split(|byte| *byte == b'\n') {
-        if let Ok(entry) = serde_json::from_slice::<Entry>(line) {
+        if let Ok(mut entry) = serde_json::from_slice::<Entry>(line) {
+            entry.classify();
             journal.put(entry);
         } else if let Ok(Header { version, begins }) = serde_json::from_slice(line) {
             ensure!(

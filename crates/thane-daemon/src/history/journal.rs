@@ -3,15 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use super::entry::{Entry, Kind, State, Subject};
+use super::reason::Explanation;
 
 pub(super) const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 /// Entries older than this are the first to go when the journal is full.
 const RETENTION: u64 = 7 * 24 * HOUR;
-/// A repeat within this time is added to the existing entry.
-const FOLD_WINDOW: u64 = 15 * MINUTE;
-/// Maximum number of times that a new cause splits a series of failures, because a check's output
-/// may differ every time.
+/// The most by which the history moves anything in time, to put it together with something earlier.
+pub(super) const PRECISION: u64 = MINUTE;
+/// Repeats of a problem within this time form a series.
+const SERIES_GAP: u64 = 15 * MINUTE;
+/// The number of repeats in a series that can get separate entries. Further ones are folded, because
+/// a check may flap all night, with a different output every time.
 const SPLITS_MAX: u8 = 3;
 /// Maximum total size of the entries.
 pub(super) const BYTES_MAX: usize = 768 << 10;
@@ -71,14 +74,26 @@ impl Journal {
     }
 
     /// Records an event.
-    pub(super) fn note(&mut self, kind: Kind, subject: &Subject, at: u64, cause: &str) {
-        self.add(kind, State::Noted, subject, at, cause);
+    pub(super) fn note(
+        &mut self,
+        kind: Kind,
+        subject: &Subject,
+        at: u64,
+        cause: impl Into<Explanation>,
+    ) {
+        self.add(kind, State::Noted, subject, at, cause.into());
     }
 
     /// Starts a period, unless it is already open.
-    pub(super) fn begin(&mut self, kind: Kind, subject: &Subject, at: u64, cause: &str) {
+    pub(super) fn begin(
+        &mut self,
+        kind: Kind,
+        subject: &Subject,
+        at: u64,
+        cause: impl Into<Explanation>,
+    ) {
         if self.open(kind, subject).is_none() {
-            self.add(kind, State::Open, subject, at, cause);
+            self.add(kind, State::Open, subject, at, cause.into());
         }
     }
 
@@ -110,15 +125,10 @@ impl Journal {
         }
     }
 
-    fn add(&mut self, kind: Kind, state: State, subject: &Subject, at: u64, cause: &str) {
-        // For these kinds, the order and the exact times are the point.
-        let folds = !matches!(
-            kind,
-            Kind::Started | Kind::AgentDown | Kind::Leader | Kind::Voters
-        );
+    fn add(&mut self, kind: Kind, state: State, subject: &Subject, at: u64, cause: Explanation) {
         let earlier = self
             .latest(kind, subject)
-            .filter(|it| folds && at.abs_diff(it.until) <= FOLD_WINDOW)
+            .filter(|it| at.abs_diff(it.until) <= SERIES_GAP)
             .filter(|it| (it.kind, it.state) != (Kind::Failed, State::Removed));
         let last_id = self.entries.last_key_value().map_or(0, |(id, _)| *id);
         let mut entry = Entry {
@@ -132,6 +142,7 @@ impl Journal {
             splits: earlier.map_or(0, |it| it.splits),
             subjects: vec![subject.clone()],
             cause: String::new(),
+            reason: None,
             later_cause: None,
             checks: Vec::new(),
             addr: None,
@@ -140,12 +151,8 @@ impl Journal {
         };
         entry.set_cause(cause);
         match earlier {
-            Some(earlier)
-                if (Kind::ILLNESSES.contains(&kind) || kind == Kind::Failed)
-                    && earlier.splits < SPLITS_MAX
-                    && !earlier.began_with(&entry.cause) =>
-            {
-                entry.splits += 1;
+            Some(earlier) if !self.is_repeat(earlier, &entry) => {
+                entry.splits = entry.splits.saturating_add(1);
             }
             Some(earlier) => {
                 entry.id = earlier.id;
@@ -159,6 +166,47 @@ impl Journal {
             self.shrink(at);
         }
         self.put(entry);
+    }
+
+    /// Whether a new entry is folded into the previous one of its series, which dates both.
+    fn is_repeat(&self, earlier: &Entry, new: &Entry) -> bool {
+        // For these kinds, the order and the exact times are the point.
+        if matches!(
+            new.kind,
+            Kind::Started | Kind::AgentDown | Kind::Leader | Kind::Voters
+        ) {
+            return false;
+        }
+        let is_same_minute = new.at.abs_diff(earlier.at) <= PRECISION;
+        if new.kind.is_change() {
+            return is_same_minute && !self.has_failed_since(earlier);
+        }
+
+        // A failure that follows a deploy must not appear before it.
+        let follows_deploy = self.has_deploy_since(earlier);
+        if earlier.splits >= SPLITS_MAX {
+            return is_same_minute || !follows_deploy;
+        }
+        let has_own_cause = Kind::ILLNESSES.contains(&new.kind) || new.kind == Kind::Failed;
+        let has_new_cause = has_own_cause && !earlier.has_same_cause(new);
+        let is_flapping = new.at.abs_diff(earlier.until) <= PRECISION;
+        is_flapping && !has_new_cause && !follows_deploy
+    }
+
+    fn has_deploy_since(&self, entry: &Entry) -> bool {
+        let mut deploys = Kind::DEPLOYS
+            .into_iter()
+            .filter_map(|kind| self.latest(kind, entry.subjects.first()?));
+        deploys.any(|deploy| deploy.until > entry.at)
+    }
+
+    /// Whether the subject of a change has started to fail a check after it.
+    fn has_failed_since(&self, change: &Entry) -> bool {
+        let failure = change
+            .subjects
+            .first()
+            .and_then(|it| self.latest(Kind::CheckCritical, it));
+        failure.is_some_and(|failure| failure.at > change.until)
     }
 
     pub(super) fn put(&mut self, entry: Entry) {

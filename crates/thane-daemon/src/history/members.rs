@@ -1,6 +1,6 @@
 //! Records changes of members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +8,9 @@ use thane::failures::Failure;
 use thane::{Cause, Change, Event, Member};
 use thane_term::format::some_of;
 
-use super::entry::{Kind, SEEN_BY, State, Subject};
+use super::entry::{Kind, State, Subject};
 use super::journal::{Journal, MINUTE};
+use super::reason::{Explanation, Reason};
 
 /// A member that leaves and joins again within this time has restarted.
 const RESTART_MAX: u64 = 10 * MINUTE;
@@ -44,12 +45,12 @@ impl Journal {
 
         let subject = Subject::member(&member.name);
         if Kind::ABSENCES.contains(&kind) {
-            return self.begin(kind, &subject, at, &describe(cause));
+            return self.begin(kind, &subject, at, describe(cause));
         }
         if kind != Kind::Updated {
             self.end(&Kind::ABSENCES, &subject, at, State::Removed);
         }
-        self.note(kind, &subject, at, &describe(cause));
+        self.note(kind, &subject, at, describe(cause));
     }
 
     fn member_joined(&mut self, subject: &Subject, at: u64) {
@@ -73,7 +74,16 @@ impl Journal {
         let subject = Subject::member(&member.name);
         // The mark shows when the outage began, and usually says more than the verdict.
         let (began, cause) = match self.open(Kind::Unreachable, &subject) {
-            Some(mark) if !cause.is_proof() => (mark.until, mark.cause.clone()),
+            Some(mark) if !cause.is_proof() => {
+                let text = mark.cause.clone();
+                (
+                    mark.until,
+                    Explanation {
+                        reason: mark.reason,
+                        text,
+                    },
+                )
+            }
             _ => (at, describe(cause)),
         };
         self.end(
@@ -86,7 +96,7 @@ impl Journal {
         let kind = self
             .open(Kind::Restarted, &subject)
             .map_or(Kind::Failed, |stop| stop.kind);
-        self.begin(kind, &subject, began, &cause);
+        self.begin(kind, &subject, began, cause);
         self.amend(kind, &subject, |entry| {
             entry.addr = Some(member.addr);
             entry.tags = member.tags();
@@ -148,23 +158,33 @@ impl Journal {
         let returns = self.entries.values().filter(|it| {
             it.kind == Kind::Failed && it.state == State::Recovered && it.until >= since
         });
-        let mut counts = BTreeMap::new();
-        for entry in returns.filter(|it| it.count > 1 || it.until.saturating_sub(it.at) < MINUTE) {
-            if let Some(subject) = entry.subjects.first() {
-                *counts.entry(subject.member.clone()).or_default() += u64::from(entry.count);
+        let mut counts = BTreeMap::<_, u64>::new();
+        let mut brief = BTreeSet::new();
+        for entry in returns {
+            let Some(Subject { member, .. }) = entry.subjects.first() else {
+                continue;
+            };
+            *counts.entry(member.clone()).or_default() += u64::from(entry.count);
+            if entry.until.saturating_sub(entry.at) < MINUTE {
+                brief.insert(member);
             }
         }
+        // A single long failure is an outage.
+        counts.retain(|member, count| *count > 1 || brief.contains(member));
         counts
     }
 }
 
-fn describe(cause: &Cause) -> String {
-    let names: Vec<_> = accusers(cause).iter().map(ToString::to_string).collect();
-    match cause {
-        Cause::FailedEarlier { .. } => cause.to_string(),
-        _ if names.is_empty() => reason(cause).to_owned(),
-        _ => format!("{}{SEEN_BY}{})", reason(cause), some_of(&names, 3)),
+fn describe(cause: &Cause) -> Explanation {
+    if let Cause::FailedEarlier { .. } = cause {
+        return cause.to_string().into();
     }
+    let mut explanation = Reason::of(cause).map(Explanation::from).unwrap_or_default();
+    let names: Vec<_> = accusers(cause).iter().map(ToString::to_string).collect();
+    if !names.is_empty() {
+        explanation.text = format!("{} (seen by {})", explanation.text, some_of(&names, 3));
+    }
+    explanation
 }
 
 pub(crate) fn accusers(cause: &Cause) -> &[Arc<str>] {
@@ -175,29 +195,5 @@ pub(crate) fn accusers(cause: &Cause) -> &[Arc<str>] {
         Cause::SuspicionExpired { accusers, .. } | Cause::Refused { accusers, .. } => accusers,
         Cause::Unsteady { by } | Cause::Silent { observers: by, .. } => by,
         _ => &[],
-    }
-}
-
-/// Describes the cause in a few words. `thane explain` has the full sentence.
-pub(crate) fn reason(cause: &Cause) -> &'static str {
-    match cause {
-        Cause::Refused { .. } | Cause::Crashed { .. } => {
-            "connection refused: the host is up, but the agent is not running"
-        }
-        Cause::SuspicionExpired { .. } | Cause::DeclaredDead { .. } => {
-            "no response to probes from any member"
-        }
-        Cause::Silent { .. } => "its observers get no response from its host",
-        Cause::Stopping => "it announced its shutdown",
-        Cause::MarkExpired => "no member has confirmed the silence",
-        Cause::Unsteady { .. } => "most pings to it are lost",
-        Cause::ProbeFailed(_) | Cause::Accused { .. } => "no response to a probe",
-        Cause::Steady { .. } => "responding again",
-        Cause::SaidGoodbye { .. } => "left gracefully",
-        Cause::LeaveIntent { .. } => "removed with force-leave",
-        Cause::Pruned => "removed with force-leave -prune",
-        Cause::Revoked => "revoked by the operator",
-        Cause::TimedOut { .. } => "expired after a long absence",
-        _ => "",
     }
 }

@@ -16,9 +16,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tracing::warn;
 
-use super::entry::{Kind, STOPPED, State, Subject};
+use super::entry::{Kind, State, Subject};
 use super::file::{self, Writer};
 use super::journal::Journal;
+use super::reason::Reason;
 use super::remote;
 use super::services::failing;
 use crate::faults;
@@ -35,6 +36,8 @@ const ARRIVAL: u64 = 700;
 const FIRST_RESULT: u64 = 5000;
 /// Maximum number of failed members that a review adds.
 const REVIEWED_MAX: usize = 128;
+/// The node counts only pauses that are longer than this.
+const NODE_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum time that a stopping agent waits for the disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -65,6 +68,8 @@ impl Recording {
             starting: BTreeSet::new(),
             checks_seen: None,
             has_replica: false,
+            is_voter: false,
+            pauses: None,
         };
 
         let earlier = recorder.record_start(unix_ms());
@@ -107,6 +112,9 @@ struct Recorder {
     /// The catalog's last change of a check at the last review. `None` if events were missed.
     checks_seen: Option<u64>,
     has_replica: bool,
+    is_voter: bool,
+    /// The node's count of pauses at the last review.
+    pauses: Option<u64>,
 }
 
 impl Recorder {
@@ -135,7 +143,7 @@ impl Recorder {
                 Kind::AgentDown,
                 &self.own,
                 last_entry,
-                "it crashed or lost power at some time in this period",
+                Reason::CrashedUndated,
             );
             self.undated_crash = Some(last_entry);
         }
@@ -186,7 +194,7 @@ impl Recorder {
             }
         }
 
-        lock(&self.journal).begin(Kind::AgentDown, &self.own, unix_ms(), STOPPED);
+        lock(&self.journal).begin(Kind::AgentDown, &self.own, unix_ms(), Reason::Stopped);
         if let Some(writer) = self.writer {
             writer.finish().await;
         }
@@ -255,7 +263,7 @@ impl Recorder {
             let details = [format!("port {}", service.port)]
                 .into_iter()
                 .chain(service.tags.iter().map(|tag| format!("tag {tag}")));
-            journal.note(kind, &subject, now, &details.collect::<Vec<_>>().join(", "));
+            journal.note(kind, &subject, now, details.collect::<Vec<_>>().join(", "));
         }
 
         let checks = &instance.service.checks;
@@ -287,21 +295,37 @@ impl Recorder {
 
     fn record_stall(&self, since_last_tick: Duration) {
         if since_last_tick >= 2 * TICK {
-            let length = since_last_tick.saturating_sub(TICK);
-            let cause = format!(
-                "it was paused or starved of CPU for at least {}",
-                span(length)
-            );
-            let now = unix_ms();
-            let mut journal = lock(&self.journal);
-            journal.begin(
-                Kind::Stalled,
-                &self.own,
-                now.saturating_sub(milliseconds(length)),
-                &cause,
-            );
-            journal.end(&[Kind::Stalled], &self.own, now, State::Recovered);
+            self.note_stall(since_last_tick.saturating_sub(TICK), unix_ms());
         }
+    }
+
+    /// Records the pauses of the node's thread, which runs the voter. This task can miss them, because
+    /// the thread may be starved alone, or between two ticks.
+    async fn review_pauses(&mut self, now: u64) {
+        let pauses = self.node.counters().await.pauses;
+        let has_paused = self
+            .pauses
+            .replace(pauses)
+            .is_some_and(|before| before < pauses);
+        let recorded = lock(&self.journal)
+            .latest(Kind::Stalled, &self.own)
+            .map(|it| it.until);
+        let is_recorded =
+            recorded.is_some_and(|until| now.abs_diff(until) <= 2 * milliseconds(TICK));
+        if has_paused && !is_recorded {
+            self.note_stall(NODE_PAUSE_MIN, now);
+        }
+    }
+
+    fn note_stall(&self, length: Duration, now: u64) {
+        let cause = format!(
+            "it was paused or starved of CPU for at least {}",
+            span(length)
+        );
+        let began = now.saturating_sub(milliseconds(length));
+        let mut journal = lock(&self.journal);
+        journal.begin(Kind::Stalled, &self.own, began, cause);
+        journal.end(&[Kind::Stalled], &self.own, now, State::Recovered);
     }
 
     async fn tick(&mut self, count: u64) {
@@ -311,6 +335,10 @@ impl Recorder {
         if is_slow_tick || count < SLOW_TICKS {
             self.review_members(now).await;
             self.review_voters(now).await;
+            self.is_voter = self.node.groups_as_voter().await > 0;
+        }
+        if self.is_voter {
+            self.review_pauses(now).await;
         }
         self.review_checks(now);
         self.review_freshness(now);
@@ -448,7 +476,7 @@ impl Recorder {
         let fault = faults::data_directory();
         let mut journal = lock(&self.journal);
         match fault {
-            Some(cause) => journal.begin(Kind::DiskFailed, &self.own, now, &cause),
+            Some(cause) => journal.begin(Kind::DiskFailed, &self.own, now, cause),
             None if self.writer.is_some() && !journal.is_persistent => journal.begin(
                 Kind::DiskFailed,
                 &self.own,
@@ -461,7 +489,7 @@ impl Recorder {
 
     async fn review_own_voter(&self, now: u64) {
         if let Some(cause) = faults::take_voter_failure() {
-            return lock(&self.journal).begin(Kind::VoterStopped, &self.own, now, &cause);
+            return lock(&self.journal).begin(Kind::VoterStopped, &self.own, now, cause);
         }
         if lock(&self.journal)
             .open(Kind::VoterStopped, &self.own)
@@ -496,7 +524,7 @@ impl Recorder {
             .and_then(|entry| entry.subjects.last());
         if former != Some(subject) {
             let cause = former.map(|it| format!("previously {}{}", it.member, it.part));
-            journal.note(kind, subject, now, &cause.unwrap_or_default());
+            journal.note(kind, subject, now, cause.unwrap_or_default());
         }
     }
 
@@ -574,6 +602,6 @@ impl Recorder {
             return;
         };
         let subject = Subject::part(&session.member, ended.lock.as_deref().unwrap_or_default());
-        lock(&self.journal).note(Kind::SessionLost, &subject, now, &cause);
+        lock(&self.journal).note(Kind::SessionLost, &subject, now, cause);
     }
 }

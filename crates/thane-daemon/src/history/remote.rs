@@ -14,6 +14,7 @@ use thane_wire::wire;
 
 use super::entry::{Entry, Kind, Subject};
 use super::journal::Journal;
+use super::reason::Reason;
 use super::story::Excerpt;
 
 /// How long a request that only adds details waits for each peer.
@@ -31,8 +32,10 @@ pub(crate) async fn fetch(
     let response = node
         .call(member, HISTORY_SERVICE, wire::encode(request), timeout)
         .await?;
-    serde_json::from_slice(&response)
-        .map_err(|error| CallError::Failed(Error::internal(error.to_string())))
+    let mut excerpt: Excerpt = serde_json::from_slice(&response)
+        .map_err(|error| CallError::Failed(Error::internal(error.to_string())))?;
+    excerpt.entries.iter_mut().for_each(Entry::classify);
+    Ok(excerpt)
 }
 
 /// Responds to other members until the node stops.
@@ -72,8 +75,8 @@ pub(crate) async fn add_from_voters(node: &Node, request: &ReadHistory, excerpt:
     excerpt.entries.extend(stops.into_iter().flatten());
 }
 
-/// Returns the periods in which a voter could not vote. Its agent kept running, so no other member
-/// has recorded them.
+/// Returns the periods in which a voter could not vote, or stalled. They explain elections, but its
+/// agent kept running, so no other member has recorded them.
 async fn fetch_stops(node: &Node, voter: &str, request: &ReadHistory, now: u64) -> Vec<Entry> {
     let request = ReadHistory {
         about: voter.to_owned(),
@@ -82,7 +85,9 @@ async fn fetch_stops(node: &Node, voter: &str, request: &ReadHistory, now: u64) 
     let Ok(mut theirs) = fetch(node, voter, &request, DETAILS_TIMEOUT).await else {
         return Vec::new();
     };
-    theirs.entries.retain(|it| it.kind == Kind::VoterStopped);
+    theirs
+        .entries
+        .retain(|it| matches!(it.kind, Kind::VoterStopped | Kind::Stalled));
     theirs.into_entries_at(now).collect()
 }
 
@@ -140,19 +145,15 @@ pub(super) async fn date_crash(node: Node, journal: Arc<Mutex<Journal>>, last_en
 }
 
 /// Returns when and how the previous run ended, according to a peer's entries about this agent.
-pub(super) fn end_of_run(
-    theirs: &Excerpt,
-    last_entry: u64,
-    now: u64,
-) -> Option<(u64, &'static str)> {
+pub(super) fn end_of_run(theirs: &Excerpt, last_entry: u64, now: u64) -> Option<(u64, Reason)> {
     theirs.entries.iter().rev().find_map(|entry| {
         let at = on_local_clock(entry.at, theirs.now, now);
         match entry.kind {
             // The entry began before the run ended, so it cannot date the end.
             _ if at.saturating_add(CLOCK_ERROR) < last_entry => None,
-            Kind::Failed => Some((at, "it crashed or lost power at about this time")),
+            Kind::Failed => Some((at, Reason::Crashed)),
             Kind::Restarted | Kind::Left if at > last_entry => {
-                Some((at, "it was stopped, but could not save its last entries"))
+                Some((at, Reason::StoppedWithoutSaving))
             }
             _ => None,
         }

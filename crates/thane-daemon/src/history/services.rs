@@ -75,7 +75,7 @@ impl Journal {
             if failing.is_empty() {
                 self.end(&[kind], subject, at, State::Recovered);
             } else {
-                self.begin(kind, subject, at, &describe_all(&failing));
+                self.begin(kind, subject, at, describe_all(&failing));
                 self.update_cause(kind, subject, &failing, at);
             }
         }

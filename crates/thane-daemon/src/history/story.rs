@@ -1,6 +1,6 @@
 //! Turns entries into a short story, in which related entries share a line.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -10,12 +10,14 @@ use thane::describe::span;
 use thane_term::format::some_of;
 use thane_wire::rpc::{History, HistoryEntry, ReadHistory};
 
-use super::entry::{Entry, Kind, STOPPED, State, Subject};
+use super::entry::{Entry, Kind, State, Subject};
 use super::gaps::Gaps;
 use super::journal::{Journal, MINUTE};
+use super::lines::{group, separate_problems};
+use super::reason::Reason;
 
-/// A longer story groups its routine entries more coarsely.
-const LINES_WANTED: usize = 17;
+/// A line says over how many milliseconds its entries began, if that is at least this many.
+const SPREAD_MIN: u64 = 10_000;
 /// Maximum number of names in a sentence.
 const NAMES_MAX: usize = 5;
 
@@ -75,20 +77,13 @@ impl Excerpt {
         self.entries.sort_by_key(|entry| entry.at);
 
         let gaps = Gaps::among(&self.entries);
-        let mut lines = Vec::new();
-        if request.all {
-            lines = self.entries.iter().map(|entry| vec![entry]).collect();
+        let lines = if request.all {
+            self.entries.iter().map(|entry| vec![entry]).collect()
+        } else if request.about.is_empty() {
+            group(&self.entries, &gaps)
         } else {
-            for minutes in [1, 10, 60, 360] {
-                lines = group(&self.entries, &gaps, minutes * MINUTE);
-                if lines.len() <= LINES_WANTED {
-                    break;
-                }
-            }
-            if !request.about.is_empty() {
-                lines = separate_problems(lines);
-            }
-        }
+            separate_problems(group(&self.entries, &gaps))
+        };
         History {
             entries: lines.iter().map(|line| describe(line, &gaps)).collect(),
             agent: self.agent,
@@ -126,6 +121,10 @@ impl Entry {
         }
     }
 
+    pub(super) fn is_routine(&self) -> bool {
+        self.level() == "info"
+    }
+
     fn level(&self) -> &'static str {
         match self.kind {
             Kind::Failed
@@ -140,79 +139,9 @@ impl Entry {
             | Kind::CheckWarning
             | Kind::Stalled
             | Kind::SessionLost => "warning",
-            Kind::AgentDown if self.cause != STOPPED => "warning",
+            Kind::AgentDown if self.reason != Some(Reason::Stopped) => "warning",
             _ => "info",
         }
-    }
-}
-
-/// Groups the entries of one kind that follow each other closely. Routine entries may be up to
-/// `routine_gap` apart.
-fn group<'a>(entries: &'a [Entry], gaps: &Gaps<'_>, routine_gap: u64) -> Vec<Vec<&'a Entry>> {
-    let mut lines: Vec<Vec<&Entry>> = Vec::new();
-    let mut latest = BTreeMap::new();
-    let mut line_of = BTreeMap::new();
-    for entry in entries {
-        let is_routine = entry.level() == "info";
-        let (kind, gap) = match entry.kind {
-            Kind::Registered | Kind::Deregistered | Kind::Changed => (Kind::Deployed, routine_gap),
-            Kind::AgentDown if routine_gap == MINUTE => (entry.kind, 0),
-            Kind::Restarted if is_routine => (entry.kind, routine_gap.max(10 * MINUTE)),
-            kind => (kind, if is_routine { routine_gap } else { MINUTE }),
-        };
-        let service = entry
-            .subjects
-            .first()
-            .map(|it| &it.service)
-            .filter(|_| gap == MINUTE);
-        // A crash and a power cut in the same minute are two stories.
-        let cause = entry
-            .cause
-            .split(" (")
-            .next()
-            .filter(|_| kind == Kind::Failed);
-
-        // A shared line would blame both members for the services of one.
-        let takes_services = kind == Kind::Left && !entry.affects.is_empty();
-
-        let is_detailed = routine_gap == MINUTE && Kind::ILLNESSES.contains(&kind);
-        let doubts = is_detailed.then(|| {
-            (
-                gaps.hide_start_of(entry),
-                gaps.shortest_length(entry).is_some(),
-            )
-        });
-
-        let details = (service, cause, takes_services, doubts);
-        let (line, at) = latest
-            .entry((kind, entry.state, is_routine, details))
-            .or_insert((lines.len(), entry.at));
-        // The journal folds repeats, so an instance's second entry has a different cause.
-        let has_new_cause = is_detailed && line_of.get(&(kind, &entry.subjects)) == Some(&*line);
-        if entry.at - std::mem::replace(at, entry.at) > gap || has_new_cause {
-            *line = lines.len();
-        }
-        line_of.insert((kind, &entry.subjects), *line);
-        match lines.get_mut(*line) {
-            Some(line) => line.push(entry),
-            None => lines.push(vec![entry]),
-        }
-    }
-    lines
-}
-
-/// Gives each problem its own line, and thereby its own cause, if the story stays short.
-fn separate_problems(lines: Vec<Vec<&Entry>>) -> Vec<Vec<&Entry>> {
-    let mut separate: Vec<_> = lines
-        .iter()
-        .flat_map(|line| line.chunk_by(|entry, _| entry.level() == "info"))
-        .map(<[_]>::to_vec)
-        .collect();
-    separate.sort_by_key(|line| line[0].at);
-    if separate.len() <= LINES_WANTED {
-        separate
-    } else {
-        lines
     }
 }
 
@@ -316,8 +245,20 @@ fn sentence(
     } else {
         format!("{services} on {members}")
     };
+    // A full journal merges the entries of up to an hour.
+    let last_start = line.iter().map(|it| {
+        if it.state == State::Noted {
+            it.until
+        } else {
+            it.at
+        }
+    });
+    let spread = last_start.max().unwrap_or(all.at).saturating_sub(all.at);
     let times = match all.count {
-        count if count as usize <= subjects => String::new(),
+        count if count as usize <= subjects && spread < SPREAD_MIN => String::new(),
+        count if count as usize <= subjects => {
+            format!(" within {}", span(Duration::from_millis(spread)))
+        }
         count if all.at == all.until => format!(" {count} times"),
         count => format!(" {count} times in {}", length(all)),
     };
@@ -405,7 +346,7 @@ fn sentence(
         State::Recovered if line.len() > 1 => format!(" ({condition} for up to {longest})"),
         State::Recovered => format!(" ({condition} for {longest})"),
     };
-    let affected = if all.affects.is_empty() || (all.level() == "info" && all.kind != Kind::Left) {
+    let affected = if all.affects.is_empty() || (all.is_routine() && all.kind != Kind::Left) {
         String::new()
     } else {
         format!(", affecting {services}")

@@ -8,6 +8,7 @@ use thane_wire::rpc::{HistoryEntry, ReadHistory};
 use super::entry::{Entry, Kind, State, Subject, shorten};
 use super::file::{self, Writer};
 use super::journal::{BYTES_MAX, Journal, MINUTE};
+use super::reason::{Explanation, Reason};
 use super::remote::end_of_run;
 use super::story::Excerpt;
 
@@ -36,27 +37,24 @@ fn instance(member: &str, service: &str) -> Subject {
 }
 
 #[test]
-fn a_flapping_check_and_a_rolling_restart_take_one_line_each() {
+fn a_flapping_check_takes_one_line_and_a_rolling_restart_one_a_minute() {
     let mut journal = Journal::default();
     let web = instance("b", "web");
     for at in (0..8 * HOUR).step_by(2000) {
         journal.begin(Kind::CheckCritical, &web, at, "refused");
         journal.end(&Kind::ILLNESSES, &web, at + 2000, State::Recovered);
     }
-    for (name, minute) in [("b", 600), ("c", 605), ("d", 610)] {
-        journal.begin(Kind::Restarted, &Subject::member(name), minute * MINUTE, "");
-        journal.end(
-            &Kind::ABSENCES,
-            &Subject::member(name),
-            minute * MINUTE + 1500,
-            State::Recovered,
-        );
+    for (name, seconds) in [("b", 0), ("c", 40), ("d", 80)] {
+        let (member, at) = (Subject::member(name), 10 * HOUR + seconds * 1000);
+        journal.begin(Kind::Restarted, &member, at, "");
+        journal.end(&Kind::ABSENCES, &member, at + 1500, State::Recovered);
     }
     assert_eq!(
         story(&journal, ""),
         [
             "web on b failed a check 14400 times in 8h (critical for up to 2.0s each time)",
-            "b, c, d restarted (down for up to 1.5s)"
+            "b, c restarted within 40s (down for up to 1.5s)",
+            "d restarted (down for 1.5s)"
         ]
     );
     assert_eq!(story(&journal, "c"), ["c restarted (down for 1.5s)"]);
@@ -86,7 +84,16 @@ fn a_later_failure_keeps_the_cause_of_an_earlier_one() {
 fn a_crash_and_a_freeze_of_one_member_are_separate_entries() {
     let mut journal = Journal::default();
     let member = Subject::member("c");
-    for (at, cause) in (0..).zip(["refused (seen by a)", "refused (seen by b)", "silent"]) {
+    let causes = [
+        (Reason::Refused, "refused (seen by a)"),
+        (Reason::Refused, "reworded (seen by b)"),
+        (Reason::Silent, "silent"),
+    ];
+    for (at, (reason, text)) in (0..).zip(causes) {
+        let cause = Explanation {
+            reason: Some(reason),
+            text: text.to_owned(),
+        };
         journal.begin(Kind::Failed, &member, at, cause);
         journal.end(&Kind::ABSENCES, &member, at, State::Recovered);
     }
@@ -250,11 +257,10 @@ fn a_peer_tells_an_unsaved_stop_from_a_crash() {
         let theirs = journal.excerpt("b", &ReadHistory::default(), HOUR);
         end_of_run(&theirs, MINUTE, HOUR).map(|(_, cause)| cause)
     };
-    assert!(cause(Kind::Failed, 2 * MINUTE).unwrap().contains("crashed"));
-    assert!(
-        cause(Kind::Restarted, 2 * MINUTE)
-            .unwrap()
-            .contains("stopped")
+    assert_eq!(cause(Kind::Failed, 2 * MINUTE), Some(Reason::Crashed));
+    assert_eq!(
+        cause(Kind::Restarted, 2 * MINUTE),
+        Some(Reason::StoppedWithoutSaving)
     );
     for kind in [Kind::Restarted, Kind::Failed] {
         assert_eq!(cause(kind, 0), None, "this ended an earlier run");
@@ -318,7 +324,6 @@ fn a_mass_failure_and_days_of_churn_do_not_push_out_the_night() {
         journal.entries.values().map(|it| it.count).sum::<u32>(),
         70_001
     );
-    assert!(story(&journal, "").len() < 20);
 }
 
 #[test]
@@ -347,6 +352,98 @@ fn a_shared_line_has_no_details_that_hold_for_only_one_subject() {
     assert_eq!(lines[0].cause, "");
 }
 
+/// The lines about a service, each with the second at which it is filed.
+fn timeline(journal: &Journal, service: &str) -> Vec<(u64, String)> {
+    let lines = tell(journal, "").into_iter();
+    let lines = lines.filter(|line| line.services.iter().any(|it| it == service));
+    lines.map(|line| (line.at / 1000, line.kind)).collect()
+}
+
+#[test]
+fn a_deploy_and_the_failure_after_it_keep_their_times_among_many_others() {
+    let mut journal = Journal::default();
+    let web = instance("b", "web");
+    journal.note(Kind::Changed, &web, 0, "");
+    journal.begin(Kind::CheckCritical, &web, 5000, "refused");
+    journal.end(&Kind::ILLNESSES, &web, 9000, State::Recovered);
+    for number in 0..50 {
+        let other = instance("b", &format!("app-{number}"));
+        journal.note(Kind::Registered, &other, number * 10_000, "");
+    }
+    journal.note(Kind::Changed, &web, 540_000, "");
+    journal.begin(Kind::CheckCritical, &web, 582_000, "refused");
+    // The rollback.
+    journal.note(Kind::Changed, &web, 590_000, "");
+
+    let expected = [
+        (0, "changed"),
+        (5, "check-critical"),
+        (540, "changed"),
+        (582, "check-critical"),
+        (590, "changed"),
+    ];
+    assert_eq!(
+        timeline(&journal, "web"),
+        expected.map(|(at, kind)| (at, kind.to_owned()))
+    );
+}
+
+#[test]
+fn no_change_is_filed_more_than_two_minutes_early() {
+    // Every interval from a busy loop to a slow rollout, on one member and on many.
+    for interval in [1000, 20_000, 59_000, 61_000, 9 * MINUTE] {
+        for members in [1, 7] {
+            let mut journal = Journal::default();
+            let times: Vec<_> = (0..200).map(|step| step * interval).collect();
+            for (step, at) in times.iter().enumerate() {
+                let web = instance(&format!("m{}", step % members), "web");
+                journal.note(Kind::Changed, &web, *at, "");
+            }
+            let lines = tell(&journal, "");
+            for line in &lines {
+                assert!(
+                    line.until - line.at <= 2 * MINUTE,
+                    "every {interval} ms: {line:?}"
+                );
+            }
+            assert_eq!(lines.iter().map(|line| line.count).sum::<u64>(), 200);
+        }
+    }
+}
+
+#[test]
+fn a_problem_that_returns_has_its_own_time_until_it_flaps() {
+    let mut journal = Journal::default();
+    let web = instance("b", "web");
+    for at in (0..100).map(|step| step * 5 * MINUTE) {
+        journal.begin(Kind::CheckCritical, &web, at, "refused");
+        journal.end(&Kind::ILLNESSES, &web, at + 1000, State::Recovered);
+    }
+    let lines: Vec<_> = tell(&journal, "")
+        .iter()
+        .map(|it| (it.at / MINUTE, it.count))
+        .collect();
+    assert_eq!(lines, [(0, 1), (5, 1), (10, 1), (15, 97)]);
+}
+
+#[test]
+fn a_reason_is_saved_as_a_kind_and_a_later_one_is_kept_apart() {
+    let line = |reason: &str| {
+        format!(
+            r#"{{"id":1,"kind":"agent-down","state":"recovered","at":0,"until":9,"count":1,"subjects":[{{"member":"a"}}],"cause":"reworded","reason":"{reason}"}}"#
+        )
+    };
+    for (reason, level) in [("stopped", "info"), ("of-a-later-release", "warning")] {
+        let journal = file::decode(line(reason).as_bytes(), 0).unwrap();
+        assert_eq!(tell(&journal, "")[0].level, level);
+    }
+    let journal = file::decode(line("stopped").as_bytes(), 0).unwrap();
+    assert_eq!(
+        serde_json::to_string(&journal.entries[&1]).unwrap(),
+        line("stopped")
+    );
+}
+
 #[test]
 fn a_text_is_marked_only_if_it_was_cut() {
     assert_eq!(shorten(" überfüllt\n", 9), "überfüllt");
@@ -361,6 +458,8 @@ fn a_file_of_version_1_opens_despite_a_torn_line() {
         story(&journal, "web").contains(&"web-3 failed (still down), affecting web".to_owned())
     );
     assert_eq!(journal.failures(0).len(), 1);
+    let reasons = [12, 14, 17].map(|id| journal.entries[&id].reason.unwrap());
+    assert_eq!(reasons, [Reason::Silent, Reason::Crashed, Reason::Stopped]);
     assert!(file::decode(br#"{"version":2}"#, 0).is_err());
 }
 

@@ -9,7 +9,7 @@ use thane::{Change, CollectExt, Event, Member, State, Status};
 use thane_api::places::Spot;
 
 use super::changes::{Batch, ChangeLog, Kind, MemberEntry, What};
-use crate::history::{accusers, reason};
+use crate::history::{Reason, accusers};
 use crate::operations::explain::Clock;
 
 const UNREACHABLE: &str = "unreachable";
@@ -169,7 +169,7 @@ impl Follower {
         });
         let what = Batch {
             members: vec![Arc::clone(&member.name)],
-            why: match reason(cause) {
+            why: match Reason::of(cause).map_or("", Reason::text) {
                 "" if matches!(kind, Kind::Back | Kind::Reachable) => "responding again",
                 reason => reason,
             },
