@@ -1,8 +1,8 @@
 //! Spaces out the disk writes of topic records, so that a busy topic does not monopolize the disk.
 //!
-//! Subscribers receive a message only once it is on disk, so the gap is short while any of them
-//! reads. Otherwise, each sync would only compete with those of the Raft log. A write that a caller
-//! waits for ends the gap.
+//! Subscribers receive a message only once it is on disk, so a write does not pause while any of them
+//! reads, unless the topic is busy. Without them, each sync would only wear the disk, and compete with
+//! those of the Raft log. A write that a caller waits for ends the gap.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -17,6 +17,11 @@ const GAP: Duration = Duration::from_millis(10);
 /// waiting caller.
 const UNREAD_GAP: Duration = Duration::from_millis(50);
 const UNREAD_AFTER: Duration = Duration::from_secs(1);
+/// While a subscriber reads, writes skip the gap as long as they are this far apart on average. Above
+/// that rate, a sync for each message would cost more time than the messages gain.
+const READ_INTERVAL: Duration = Duration::from_millis(2);
+/// How far such writes may be ahead of that rate. Messages seldom arrive evenly.
+const READ_BURST: Duration = Duration::from_millis(8);
 
 /// Shared by the disk's thread and the callers that can end its pause.
 #[derive(Debug, Default)]
@@ -32,6 +37,9 @@ struct State {
     last_write: Option<Instant>,
     /// Since when records have kept arriving without a subscriber or a waiting caller.
     unread_since: Option<Instant>,
+    last_read: Option<Instant>,
+    /// The time by which the recent writes would have been made at [`READ_INTERVAL`].
+    owed_until: Option<Instant>,
 }
 
 impl State {
@@ -41,7 +49,20 @@ impl State {
             self.unread_since = None;
         }
         self.unread_since.get_or_insert(now);
-        !std::mem::take(&mut self.is_awaited)
+        let is_awaited = std::mem::take(&mut self.is_awaited);
+        !is_awaited && !self.hurries_for_reader(now)
+    }
+
+    fn hurries_for_reader(&mut self, now: Instant) -> bool {
+        if self.last_read.is_none_or(|read| now - read >= UNREAD_AFTER) {
+            return false;
+        }
+        let owed_until = self.owed_until.map_or(now, |until| until.max(now));
+        let is_within_rate = owed_until - now <= READ_BURST;
+        // A busy topic must not earn another burst during each gap, so the debt then covers the gap.
+        let cost = if is_within_rate { READ_INTERVAL } else { GAP };
+        self.owed_until = Some((owed_until + cost).min(now + READ_BURST + 2 * GAP));
+        is_within_rate
     }
 
     fn is_unread(&self, now: Instant) -> bool {
@@ -85,7 +106,9 @@ impl WritePacer {
     /// now.
     pub(crate) fn note_read(&self) -> bool {
         let mut state = lock(&self.state);
-        let was_unread = state.is_unread(Instant::now());
+        let now = Instant::now();
+        let was_unread = state.is_unread(now);
+        state.last_read = Some(now);
         if was_unread {
             self.changed.notify_one();
         }
@@ -156,7 +179,7 @@ mod tests {
             assert_eq!(pauses, [[GAP; 100], [UNREAD_GAP; 100]].concat());
         };
         burst(&mut now);
-        pacer.note_read();
+        lock(&pacer.state).unread_since = None;
         burst(&mut now);
         pacer.expedite();
         assert_eq!(write(&pacer, &mut now), Duration::ZERO);
@@ -164,6 +187,34 @@ mod tests {
         now += 2 * UNREAD_GAP;
         assert_eq!(write(&pacer, &mut now), Duration::ZERO);
         burst(&mut now);
+    }
+
+    /// Makes each write ready this long after the previous one, and returns how many have paused.
+    fn pauses_with_reader(pacer: &WritePacer, now: &mut Instant, interval: Duration) -> usize {
+        let pauses = (0..100).map(|_| {
+            *now += interval;
+            let mut state = lock(&pacer.state);
+            state.last_read = Some(*now);
+            state.unread_since = None;
+            drop(state);
+            write(pacer, now)
+        });
+        pauses.filter(|pause| !pause.is_zero()).count()
+    }
+
+    #[test]
+    fn a_subscriber_waits_for_a_gap_only_while_the_topic_is_busy() {
+        let pacer = WritePacer::default();
+        let now = &mut Instant::now();
+        let steady = Duration::from_millis(4);
+        assert_eq!(pauses_with_reader(&pacer, now, steady), 0);
+        assert!(pauses_with_reader(&pacer, now, Duration::ZERO) >= 90);
+        *now += 3 * GAP;
+        assert_eq!(pauses_with_reader(&pacer, now, steady), 0);
+
+        *now += UNREAD_AFTER;
+        write(&pacer, now);
+        assert_eq!(write(&pacer, now), GAP, "the subscriber is gone");
     }
 
     #[test]
