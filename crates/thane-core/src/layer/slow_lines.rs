@@ -40,6 +40,11 @@ impl LayerContext<'_> {
         self.long_conversations().next().is_some() && self.sends_sparingly()
     }
 
+    /// Whether this node's line is known to be slow, or has a queue.
+    pub(crate) fn is_own_line_limited(&self) -> bool {
+        self.cx.is_own_line_slow() || self.cx.is_line_delayed()
+    }
+
     /// Like [`LayerContext::is_line_occupied`], but from within a conversation.
     pub(crate) fn is_line_shared(&mut self) -> bool {
         self.long_conversations().nth(1).is_some() && self.sends_sparingly()

@@ -38,7 +38,7 @@ impl Patience {
         Self::on(node.context(), now, member, stream.copied())
     }
 
-    pub(super) fn on(cx: &Context, now: Time, member: &str, stream: Option<StreamId>) -> Self {
+    pub(crate) fn on(cx: &Context, now: Time, member: &str, stream: Option<StreamId>) -> Self {
         let stream = stream.and_then(|id| cx.streams.get(&id));
         Self {
             round_trip: cx.round_trip_to(member),

@@ -18,6 +18,7 @@ use crate::api::event::Event;
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, LayerContext, Talk};
+use crate::layers::calls::Patience;
 use crate::layers::cells::{self, RecordsDuty};
 use crate::layers::replication::{AntiEntropySchedule, Behind, Judge, Judged, PeerState, Verdict};
 use crate::trust::directory;
@@ -29,8 +30,10 @@ const GOSSIPED_MAX: usize = 4;
 /// Changes within this time share one announcement.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(10);
 /// Maximum duration of a session, so that a slow peer cannot keep this replica from reaching the
-/// others.
+/// others. A transfer that is still moving can [extend it](Replica::session_timed_out).
 const SESSION_MAX: Duration = Duration::from_secs(30);
+/// Maximum time that such a transfer may stand still, unless the round trip is longer.
+const STALL_MAX: Duration = Duration::from_secs(5);
 /// The average number of members that compare with a member that has joined or returned.
 const GREETERS: usize = 3;
 /// The delay before those comparisons, which gives the new member time to learn the other members'
@@ -288,7 +291,7 @@ impl Replica {
                 self.review_freshness(cx);
             }
             timer::ANNOUNCE => self.announce(cx),
-            timer::SESSION => self.end_session(cx),
+            timer::SESSION => self.session_timed_out(cx),
             timer::GREET => {
                 let newcomer = self.newcomer.take();
                 self.send_summary(cx, newcomer.as_slice(), Message::Compare);
@@ -455,6 +458,21 @@ impl Replica {
                 _ = cx.set_timer(timer::SESSION, SESSION_MAX);
             }
             Err(_unknown_member) => self.schedule.extend(cx),
+        }
+    }
+
+    fn session_timed_out(&mut self, cx: &mut LayerContext<'_>) {
+        // If the slow line is ours, another peer would be no faster, and would start the page again.
+        let may_continue = self.next_peer.is_none() || cx.is_own_line_limited();
+        let running = self.running.as_ref().filter(|_| may_continue);
+        let time_left = running.map_or(Duration::ZERO, |running| {
+            let patience = Patience::on(cx.cx, cx.now(), &running.peer, Some(running.stream));
+            patience.for_transfer(patience.dialed.unwrap_or_default(), STALL_MAX)
+        });
+        if time_left.is_zero() {
+            self.end_session(cx);
+        } else {
+            _ = cx.set_timer(timer::SESSION, time_left);
         }
     }
 
