@@ -12,7 +12,8 @@ use std::{ops::Range, pin::pin, sync::Arc, time::Duration};
 use thane_sim::SimRng;
 use thane_wire::rpc::Request;
 use tokio::{
-    io::{self, AsyncReadExt as _},
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    sync::Semaphore,
     task::{JoinHandle, JoinSet},
     time::{Instant, sleep, sleep_until, timeout_at},
 };
@@ -67,6 +68,17 @@ pub(crate) async fn count_failures(
         }
         failures += 1;
     }
+}
+
+/// The number of times that members have announced themselves to the first voter.
+pub(crate) async fn announcements(cluster: &Arc<Cluster>) -> Result<u32> {
+    let mut http = cluster.agent(0).http().await?;
+    let metrics = http.get("/metrics").await?;
+    let count = metrics
+        .text()?
+        .lines()
+        .find_map(|line| line.strip_prefix("thane_alive_accepted_total "));
+    Ok(count.context("the metric is missing")?.parse()?)
 }
 
 pub(crate) async fn idle(time: Duration) -> Result<()> {
@@ -211,11 +223,18 @@ impl Drop for Job {
 /// Another program's download, which fills a host's line until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Download {
-    _ends: JoinSet<io::Result<u64>>,
+    _ends: JoinSet<Result<()>>,
 }
 
 impl Download {
+    /// Starts a download that overflows the line's queue, as TCP does unless its receiver limits it.
     pub(crate) async fn start(cluster: &Cluster, host: usize) -> Result<Self> {
+        Self::with_window(cluster, host, Semaphore::MAX_PERMITS).await
+    }
+
+    /// Starts a download that has at most this many bytes on their way.
+    pub(crate) async fn with_window(cluster: &Cluster, host: usize, window: usize) -> Result<Self> {
+        const CHUNK: [u8; 1448] = [0; 1448];
         const PORT: u16 = 9000;
 
         let net = &cluster.net;
@@ -225,8 +244,19 @@ impl Download {
             .await?;
         let (mut sink, _) = listener.accept().await;
         let mut ends = JoinSet::new();
-        ends.spawn(async move { io::copy(&mut sink, &mut io::sink()).await });
-        ends.spawn(async move { io::copy(&mut io::repeat(0).take(u64::MAX), &mut source).await });
+        let room = Arc::new(Semaphore::new(window.max(CHUNK.len())));
+        let freed = Arc::clone(&room);
+        ends.spawn(async move {
+            loop {
+                freed.add_permits(sink.read_exact(&mut CHUNK.clone()).await?);
+            }
+        });
+        ends.spawn(async move {
+            loop {
+                room.acquire_many(CHUNK.len() as u32).await?.forget();
+                source.write_all(&CHUNK).await?;
+            }
+        });
         Ok(Self { _ends: ends })
     }
 }

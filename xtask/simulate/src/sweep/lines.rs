@@ -1,19 +1,20 @@
 //! One seed of the sweep of lines: shops on slow lines, and one event after another.
 //!
 //! After each event, the shops must have all data, and their traffic must return to its idle level.
-//! Unless a line loses packets, our own traffic must never get a member declared failed or cost a lock.
-//! A lock with a long lease must survive everything.
+//! Unless a line loses packets, no event may get a member declared failed or cost a lock. A lock with a
+//! long lease must survive the sweep's random losses too. A queue that overflows loses far more, and
+//! TCP then pauses for longer than any lease allows.
 
 use super::run::Report;
 use crate::{
     cluster::{Cluster, Stop},
     shops::{
-        Download, Job, SECOND, WAN, count_failures, idle, letters, publish_steadily, put, steadily,
-        traffic, wait_for_store, watch_all, with_shops,
+        Download, Job, SECOND, WAN, announcements, count_failures, idle, letters, publish_steadily,
+        put, steadily, traffic, wait_for_store, watch_all, with_shops,
     },
     world::World,
 };
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use std::{fmt::Display, ops::Range, sync::Arc, time::Duration};
 use thane::testing::Line;
 use thane_sim::SimRng;
@@ -36,6 +37,11 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Traffic counts as idle up to this multiple of the first measurement. Chance alone can double it,
 /// because a window has room for only a few comparisons and handshakes.
 const IDLE_FACTOR: f64 = 2.5;
+/// The bytes that an announcement costs each shop, with the handshakes that its gossip needs. A shop
+/// makes one when its line stops counting as slow, long after the event that has filled it.
+const ANNOUNCEMENT_BYTES: f64 = 8000.0;
+/// The share of a line's queue that a download with a limited window fills. Our packets need the rest.
+const QUEUE_SHARE: f64 = 0.8;
 /// A bulk write has this many values of this size.
 const BULK: (u32, usize) = (100, 1000);
 
@@ -49,11 +55,13 @@ enum Event {
     BusyStore,
     BulkStore,
     BulkKeys,
-    /// Another program fills the line of the shop that has the job. Only `wan` allows for that.
+    /// Another program fills the queue of the shop that has the job. Only `wan` allows for that.
     Download,
+    /// Like a download, but the queue overflows.
+    Overflow,
 }
 
-const EVENTS: [Event; 8] = [
+const EVENTS: [Event; 9] = [
     Event::Restart,
     Event::VoterRestart,
     Event::Outage,
@@ -62,7 +70,10 @@ const EVENTS: [Event; 8] = [
     Event::BulkStore,
     Event::BulkKeys,
     Event::Download,
+    Event::Overflow,
 ];
+/// The number of events at the end of that list that need `wan`.
+const WAN_EVENTS: usize = 2;
 
 #[derive(Debug)]
 struct Run {
@@ -73,6 +84,8 @@ struct Run {
     is_wan: bool,
     has_loss: bool,
     slowest_kilobits: u64,
+    /// The bytes that the first shop's queue holds.
+    queue_bytes: f64,
     store_keys: u32,
     report: Report,
 }
@@ -94,6 +107,7 @@ pub(super) async fn seed(world: World, seed: u64) -> Result<Report> {
         is_wan,
         has_loss: rng.chance(0.3),
         slowest_kilobits: u64::MAX,
+        queue_bytes: 0.0,
         store_keys: 0,
         report: Report::default(),
     };
@@ -119,7 +133,7 @@ impl Run {
         cluster.boot(cluster.size()).await?;
         let _watcher = JoinSet::from_iter([watch_all(cluster.agent(self.shops.start))]);
         let mut job = Job::start(&cluster, self.shops.start, Job::LEASE).await?;
-        let patient_job = Job::start(&cluster, self.shops.start, LONG_LEASE).await?;
+        let mut patient_job = Job::start(&cluster, self.shops.start, LONG_LEASE).await?;
         sleep(2 * RECOVERY).await;
         let idle_rate = self.rate().await?;
 
@@ -127,7 +141,10 @@ impl Run {
             if job.has_stopped() {
                 job = Job::start(&cluster, self.shops.start, Job::LEASE).await?;
             }
-            let choices = EVENTS.len() - usize::from(!self.is_wan);
+            if patient_job.has_stopped() {
+                patient_job = Job::start(&cluster, self.shops.start, LONG_LEASE).await?;
+            }
+            let choices = EVENTS.len() - if self.is_wan { 0 } else { WAN_EVENTS };
             let event = EVENTS[rng.below(choices)];
             *self
                 .report
@@ -142,24 +159,35 @@ impl Run {
                     "{event:?} got members declared failed {failures} times"
                 ));
             }
-            // A download overflows the line's queue, which drops packets too.
-            if job.has_stopped() && !self.has_loss && event != Event::Download {
+            let may_lose_locks = event == Event::Overflow;
+            if job.has_stopped() && !self.has_loss && !may_lose_locks {
                 self.violate(format!("{event:?} cost the job its lock"));
             }
 
-            let rate = self.rate().await?;
-            if rate > IDLE_FACTOR * idle_rate {
-                self.violate(format!(
-                    "after {event:?}, traffic is {rate:.0} B/s, and was {idle_rate:.0}"
-                ));
+            self.expect_idle(event, idle_rate).await?;
+            if patient_job.has_stopped() && !may_lose_locks {
+                self.violate(format!("{event:?} cost a lock with a long lease"));
             }
             cluster.wait_until_whole(cluster.size()).await?;
             for shop in self.shops.clone() {
                 wait_for_store(&cluster, shop, self.store_keys).await?;
             }
         }
-        ensure!(!patient_job.has_stopped(), "a long lease was lost");
         (0..cluster.size()).try_for_each(|host| cluster.ensure_running(host))
+    }
+
+    async fn expect_idle(&mut self, event: Event, idle_rate: f64) -> Result<()> {
+        let before = announcements(&self.cluster).await?;
+        let rate = self.rate().await?;
+        let announced = announcements(&self.cluster).await? - before;
+        // More than one for each shop would be a storm of refutations.
+        let excused = f64::from(announced.min(self.shops.len() as u32)) * ANNOUNCEMENT_BYTES;
+        if rate > IDLE_FACTOR * idle_rate + excused / WINDOW.as_secs_f64() {
+            self.violate(format!(
+                "after {event:?}, traffic is {rate:.0} B/s, and was {idle_rate:.0}"
+            ));
+        }
+        Ok(())
     }
 
     fn choose_line(&mut self, shop: usize, rng: &mut SimRng) {
@@ -177,6 +205,9 @@ impl Run {
             .loss(loss);
         self.cluster.set_line(shop, line);
         self.slowest_kilobits = self.slowest_kilobits.min(kilobits);
+        if shop == self.shops.start {
+            self.queue_bytes = queue.as_secs_f64() * kilobits as f64 * 1000.0 / 8.0;
+        }
         let name = self.cluster.name(shop);
         self.tell(format!(
             "{name} has {kilobits} kbit/s, a queue of {queue:.1?}, a delay of {delay:.0?} and a loss of {loss:.3}"
@@ -230,6 +261,12 @@ impl Run {
                 }
             }
             Event::Download => {
+                let window = (QUEUE_SHARE * self.queue_bytes) as usize;
+                let _download = Download::with_window(&cluster, self.shops.start, window).await?;
+                sleep(EVENT_TIME).await;
+                bytes = 0;
+            }
+            Event::Overflow => {
                 let _download = Download::start(&cluster, self.shops.start).await?;
                 sleep(EVENT_TIME).await;
                 bytes = 0;
