@@ -60,7 +60,8 @@ func (c Config) url() (*url.URL, error) {
 }
 
 func (c Config) token() (string, error) {
-	token := firstSet(c.Token, os.Getenv("THANE_TOKEN"))
+	// A shell keeps the carriage returns of a file that was saved with CRLF.
+	token := firstSet(c.Token, strings.TrimRight(os.Getenv("THANE_TOKEN"), "\r"))
 	if file := os.Getenv("CONSUL_HTTP_TOKEN_FILE"); token == "" && file != "" {
 		text, err := os.ReadFile(file)
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -25,6 +27,8 @@ const (
 	silenceMax = 45 * time.Second
 	// cleanUpMax is the maximum time for releasing a lock or deregistering a service.
 	cleanUpMax = 5 * time.Second
+	// eventStream is the media type of server-sent events.
+	eventStream = "text/event-stream"
 )
 
 // newHTTPClient returns a client, and the agent's URL without a path.
@@ -43,7 +47,7 @@ func newHTTPClient(config Config) (*http.Client, string, error) {
 	switch u.Scheme {
 	case "unix":
 		transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", u.Path)
+			return dialUnix(ctx, u.Path)
 		}
 		return client, "http://localhost", nil
 	case "https":
@@ -60,6 +64,18 @@ func newHTTPClient(config Config) (*http.Client, string, error) {
 		}
 	}
 	return client, u.Scheme + "://" + u.Host, nil
+}
+
+// dialUnix connects from a socket with a unique name if it can, by which the agent can tell this process from a proxy.
+func dialUnix(ctx context.Context, path string) (net.Conn, error) {
+	var random [8]byte
+	if _, err := rand.Read(random[:]); err == nil && runtime.GOOS == "linux" {
+		named := net.Dialer{LocalAddr: &net.UnixAddr{Net: "unix", Name: fmt.Sprintf("@thane-%x", random)}}
+		if connection, err := named.DialContext(ctx, "unix", path); err == nil {
+			return connection, nil
+		}
+	}
+	return new(net.Dialer).DialContext(ctx, "unix", path)
 }
 
 type request struct {
@@ -137,13 +153,21 @@ func (c *Client) send(ctx context.Context, r request, accept string) (*http.Resp
 	if !r.isConsul() {
 		path = "/v1/thane/" + path
 	}
+	header := http.Header{}
 	// Once the request has a connection, the agent may receive it.
 	var connected atomic.Bool
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
+		connected.Store(true)
+		// The transport writes the headers only after this call.
+		if accept == eventStream {
+			header.Set("X-Thane-Client-Addr", firstSet(info.Conn.LocalAddr().String(), "@"))
+		}
+	}})
 	outgoing, err := http.NewRequestWithContext(ctx, r.method, c.base+path+"?"+r.query.Encode(), bytes.NewReader(r.body))
 	if err != nil {
 		return nil, err
 	}
+	outgoing.Header = header
 	outgoing.Header.Set("Accept", accept)
 	if r.isJSON {
 		outgoing.Header.Set("Content-Type", "application/json")
@@ -192,11 +216,10 @@ func (c *Client) stream(ctx context.Context, path string, query url.Values) (*ev
 }
 
 func (c *Client) openStream(ctx context.Context, r request) (*events, error) {
-	const contentType = "text/event-stream"
 	ctx, cancel := context.WithCancel(ctx)
 	silence := time.AfterFunc(silenceMax, cancel)
 	defer silence.Stop()
-	response, err := c.send(ctx, r, contentType)
+	response, err := c.send(ctx, r, eventStream)
 	if err != nil {
 		cancel()
 		return nil, err
@@ -206,7 +229,7 @@ func (c *Client) openStream(ctx context.Context, r request) (*events, error) {
 		cancel()
 		response.Body.Close()
 	}
-	if !strings.HasPrefix(response.Header.Get("Content-Type"), contentType) {
+	if !strings.HasPrefix(response.Header.Get("Content-Type"), eventStream) {
 		e.close()
 		return nil, &Error{Kind: "disabled", Message: fmt.Sprintf("the agent cannot stream %q; upgrade it", r.path)}
 	}

@@ -21,7 +21,7 @@ use thane_wire::DecodeError;
 use thane_wire::coordinate::Coordinate;
 use thane_wire::rpc::{
     Command, Incoming, KeyReply, LoginOffer, Member, MemberList, Query, Record, Request, Response,
-    ResponseBody, ResponseDecoder, RpcCommand, Stats, TimeoutClass, encode_typed_handshake,
+    ResponseBody, ResponseDecoder, RpcCommand, Stats, TimeoutClass, encode_handshake_for_address,
 };
 use thiserror::Error;
 
@@ -112,6 +112,9 @@ pub struct Client {
     /// The cell that executes the commands, or `None` for the agent itself.
     cell: Option<String>,
     login_offer: LoginOffer,
+    /// The address of the agent whose host token to present when a request is denied.
+    host_fallback: Option<String>,
+    is_proxied: bool,
 }
 
 impl Client {
@@ -141,6 +144,8 @@ impl Client {
             answer_timeout,
             cell: None,
             login_offer: LoginOffer::default(),
+            host_fallback: None,
+            is_proxied: false,
         };
         client.greet(token).map_err(|error| match error {
             RpcError::Agent(error) => ConnectError::Refused(error),
@@ -163,14 +168,25 @@ impl Client {
         is_open && self.stream.set_nonblocking(false).is_ok()
     }
 
+    /// Whether the agent sees this connection come from another socket than ours. Earlier releases do
+    /// not report what they see.
+    pub const fn is_proxied(&self) -> bool {
+        self.is_proxied
+    }
+
     fn greet(&mut self, token: &str) -> Result<(), RpcError> {
         let response = self.exchange(
             Command::Handshake,
-            encode_typed_handshake,
+            encode_handshake_for_address,
             TimeoutClass::Short,
         )?;
         self.body_of(response)?;
         self.login_offer = self.decoder.login_offer().clone();
+        let own = dial::own_address(&self.stream);
+        self.is_proxied = self
+            .decoder
+            .client_address()
+            .is_some_and(|seen| seen != own);
         if token.is_empty() {
             Ok(())
         } else {
@@ -469,6 +485,25 @@ impl Client {
 
     /// Sends what `encode` writes for the next sequence number, and waits for the response.
     fn exchange(
+        &mut self,
+        command: Command,
+        encode: impl Fn(u64, &mut Vec<u8>),
+        timeout: TimeoutClass,
+    ) -> Result<Response, RpcError> {
+        if self.host_fallback.is_none() {
+            return self.exchange_once(command, encode, timeout);
+        }
+        let response = self.exchange_once(command.clone(), &encode, timeout)?;
+        let error = self.decoder.error_of(&response);
+        let is_denied = error.is_some_and(|error| error.kind() == ErrorKind::Denied);
+        let Some(address) = self.host_fallback.take_if(|_| is_denied) else {
+            return Ok(response);
+        };
+        self.log_in_as_host(&address);
+        self.exchange_once(command, encode, timeout)
+    }
+
+    fn exchange_once(
         &mut self,
         command: Command,
         encode: impl FnOnce(u64, &mut Vec<u8>),

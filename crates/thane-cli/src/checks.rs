@@ -7,7 +7,7 @@ use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal::Style;
 use thane_wire::rpc::{CheckEntry, ListChecks};
 
-use super::connection::{call, with_connection};
+use super::connection::{call_on, connect_as_host, with_connection};
 use super::encoding::{Format, with_format};
 
 thane_term::flags! {
@@ -44,7 +44,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         service: service.to_owned(),
         node: parsed[NODE].to_owned(),
     };
-    let mut checks = call(parsed, "listing checks", &request)?;
+    let mut checks = call_on(connect_as_host(parsed)?, "listing checks", &request)?;
     if checks.is_empty() && !(service.is_empty() && request.node.is_empty()) {
         let message = "There is no such service or node.";
         return Err(Failure::with_hint(

@@ -29,9 +29,10 @@ const TOKEN_VARIABLE: &str = "THANE_TOKEN";
 /// Reads the first of these environment variables that is not empty. Callers list Serf's name
 /// first, so that a script that sets it is not affected by the shell that starts it.
 pub(super) fn from_environment(names: &[&str]) -> Option<String> {
-    names
-        .iter()
-        .find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+    let mut values = names.iter().filter_map(|name| std::env::var(name).ok());
+    let value = values.find(|value| !value.is_empty())?;
+    // A shell keeps the carriage returns of a file that was saved with CRLF.
+    Some(value.trim_end_matches('\r').to_owned())
 }
 
 /// Adds the flags that select the agent. A flag overrides the environment.
@@ -67,10 +68,29 @@ pub fn connect(parsed: &Parsed) -> Result<Client, Failure> {
 /// without a token.
 pub(super) fn connect_as_host(parsed: &Parsed) -> Result<Client, Failure> {
     let mut client = connect(parsed)?;
-    if token(parsed).is_empty() && cell(parsed).is_none() {
+    if may_act_as_host(parsed) {
         client.log_in_as_host(&parsed[RPC_ADDR]);
     }
     Ok(client)
+}
+
+/// Like [`connect_as_host`], for a command that may show more under the anonymous policy than with
+/// the host token. The token is used only after a request has been denied.
+pub(super) fn connect_to_diagnose(parsed: &Parsed) -> Result<Client, Failure> {
+    let mut client = connect(parsed)?;
+    allow_host_login(parsed, &mut client);
+    Ok(client)
+}
+
+/// Lets an open connection use the host token after a denial.
+pub(super) fn allow_host_login(parsed: &Parsed, client: &mut Client) {
+    if may_act_as_host(parsed) {
+        client.fall_back_to_host(&parsed[RPC_ADDR]);
+    }
+}
+
+fn may_act_as_host(parsed: &Parsed) -> bool {
+    token(parsed).is_empty() && cell(parsed).is_none()
 }
 
 /// Like [`connect`], for a caller that acts on the cause of a failure.
@@ -116,7 +136,15 @@ pub(super) fn call<C: RpcCommand>(
     what: &str,
     request: &C,
 ) -> Result<C::Answer, Failure> {
-    let mut client = connect(parsed)?;
+    call_on(connect(parsed)?, what, request)
+}
+
+/// Like [`call`], on a connection that the caller has opened.
+pub(super) fn call_on<C: RpcCommand>(
+    mut client: Client,
+    what: &str,
+    request: &C,
+) -> Result<C::Answer, Failure> {
     let answer = client.call(request).or_failed(what)?;
     warn_if_stale(&client);
     Ok(answer)

@@ -24,14 +24,16 @@ pub const KEY_FILE: &str = "operator.key";
 pub const ENV_FILE: &str = "env";
 const TOKEN_LINE: &str = "export THANE_TOKEN=";
 
-/// Dash does not name the file that it is reading, but has it open.
-const FOLLOW_DIRECTORY: &str = r#"# Prefer the key next to this file, in case the directory was moved or copied.
-for thane_file in /proc/$$/fd/10 /proc/$$/fd/11 /proc/$$/fd/12 "${BASH_SOURCE:-$0}"; do
-  thane_file=$(readlink -f -- "$thane_file") || continue
-  if [ -f "${thane_file%/env}/operator.key" ]; then THANE_OPERATOR_KEY=${thane_file%/env}/operator.key; fi
-done
-unset thane_file
-"#;
+/// Dash does not name the file that it is reading, but has it open. The loop is a single line that
+/// ends in a comment, so that it still parses if an editor has saved the file with CRLF.
+const FOLLOW_DIRECTORY: &str = concat!(
+    "# Prefer the key next to this file, in case the directory was moved or copied.\n",
+    r#"for thane_file in /proc/$$/fd/10 /proc/$$/fd/11 /proc/$$/fd/12 "${BASH_SOURCE:-$0}"; do "#,
+    r#"thane_file=$(readlink -f -- "$thane_file") || continue; "#,
+    r#"if [ -f "${thane_file%/env}/operator.key" ]; then "#,
+    "THANE_OPERATOR_KEY=${thane_file%/env}/operator.key; fi; ",
+    "done; unset thane_file # Keep this on one line.\n",
+);
 
 /// Returns the text of [`ENV_FILE`].
 pub fn render_env(secret: &str, key_path: &Path) -> String {
@@ -41,8 +43,7 @@ pub fn render_env(secret: &str, key_path: &Path) -> String {
          {TOKEN_LINE}{secret}\n\
          export THANE_OPERATOR_KEY={}\n\
          {FOLLOW_DIRECTORY}\
-         # This variable would take precedence over THANE_TOKEN.\n\
-         unset SERF_RPC_AUTH\n",
+         unset SERF_RPC_AUTH # It would take precedence over THANE_TOKEN.\n",
         shell_word(key_path)
     )
 }

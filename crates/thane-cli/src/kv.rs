@@ -581,7 +581,7 @@ fn status_flags() -> FlagSet {
 fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let what = "getting the store's status";
-    let mut keys = Keys::connect(parsed, what)?;
+    let mut keys = Keys::connect_to_diagnose(parsed, what)?;
     let found = if keys.is_consistent() {
         keys.client.call(&ConsistentKeysStatus)
     } else {
@@ -606,6 +606,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
         }
         (0, 0, _) => "not yet synchronized with another member".to_owned(),
         (0, to_come, _) => format!("loading; about {to_come} keys remaining"),
+        (_, to_come @ 1.., _) => format!("catching up; about {to_come} keys remaining"),
         (_, _, 0 | 1) => "complete".to_owned(),
         (.., seconds) => format!("out of sync with other members for {seconds} s"),
     };

@@ -39,6 +39,7 @@ pub mod identity;
 pub mod info;
 pub mod init_directory;
 pub mod interrupt;
+mod job;
 pub mod join;
 pub mod keygen;
 pub mod kv;

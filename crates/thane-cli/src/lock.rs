@@ -5,22 +5,14 @@
 
 mod claim;
 mod interval;
-mod job;
-mod process_tree;
 mod requests;
-pub mod service;
-mod signals;
-mod watchdog;
 
-use std::ffi::OsStr;
-use std::io;
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::process::ExitStatusExt as _;
-use std::process::{self, Command, ExitStatus};
+use std::process;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use thane::{ErrorCode, suspension};
 use thane_api::documents::locks::{LEASE_DEFAULT, LEASE_MIN};
 use thane_term::format::for_terminal;
@@ -29,11 +21,12 @@ use thane_term::host;
 use thane_term::output::{CommandResult, Failure, Output, complain};
 
 use self::claim::{Claim, Outcome, RETRY, Request, Response};
-use self::job::{Background, Job};
 use self::requests::Requests;
-use self::signals::Received;
 use super::connection::{failed, with_connection};
 use super::fan_out::with_cell;
+use super::job::exit::{self, Ending};
+use super::job::signals::{self, Forwarded, Notification, Received};
+use super::job::{Background, Job, Stop, command, earliest, lease_time, report, watchdog};
 
 thane_term::flags! {
     WAIT: GoDuration = "wait",
@@ -45,9 +38,6 @@ thane_term::flags! {
 
 /// The exit status if the lock was not free in time: `EX_TEMPFAIL` of `sysexits`.
 const NOT_FREE: i32 = 75;
-/// The exit statuses that shells use for a command that cannot be run, or does not exist.
-const NOT_RUN: i32 = 126;
-const NOT_FOUND: i32 = 127;
 /// Maximum time to wait for the release of the lock. If that fails, the lease expires.
 const RELEASE_MAX: Duration = Duration::from_secs(5);
 /// Maximum time to wait when ending a session that does not hold the lock.
@@ -99,7 +89,7 @@ pub fn flags() -> FlagSet {
     )
     .example("thane lock backup ./backup.sh")
     .example("thane lock -wait=30s deploy -- make deploy")
-    .example("thane lock -min-interval=23h daily-report ./report.sh")
+    .example("thane lock -min-interval=20h daily-report ./report.sh")
 }
 
 pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
@@ -135,8 +125,7 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
     );
     let holder = format!("{program} (process {} on {})", process::id(), host::name());
     let (sender, events) = mpsc::channel();
-    signals::listen(sender.clone())
-        .map_err(|error| Failure::new(format!("Cannot handle signals: {error}.")))?;
+    signals::listen(Forwarded::Usual, sender.clone())?;
     let requests = Requests::new(parsed, name, holder, sender.clone());
     let mut lock = Lock {
         name,
@@ -164,15 +153,15 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
         Background::Awaited
     };
     let limit = lock.claim.last_safe_moment().unwrap_or_else(lease_time);
-    let code = match Job::start(
+    let ending = match Job::start(
         command(parsed, 1),
         &variables,
         background,
         lock.claim.kill_grace(),
         limit,
     ) {
-        Ok(job) => exit_code(lock.supervise(job)),
-        Err(error) => not_started(program, &error),
+        Ok(job) => lock.supervise(job),
+        Err(error) => exit::not_started(program, &error),
     };
     if lock.claim.is_lost(lease_time()) {
         lock.end_session(WITHDRAW_MAX);
@@ -181,34 +170,7 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
             "The lock could not be released in time, so it may stay held until its lease expires.\n",
         );
     }
-    process::exit(code);
-}
-
-/// Builds the command from the arguments that start at this position.
-fn command(parsed: &Parsed, first: usize) -> Command {
-    let mut command = Command::new(OsStr::from_bytes(parsed.arg_bytes(first)));
-    command
-        .args((first + 1..parsed.args().len()).map(|at| OsStr::from_bytes(parsed.arg_bytes(at))));
-    command
-}
-
-fn exit_code(status: ExitStatus) -> i32 {
-    status
-        .code()
-        .unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
-}
-
-/// Reports a command that cannot be started, and returns the exit code.
-fn not_started(program: &str, error: &io::Error) -> i32 {
-    complain(&format!(
-        "Cannot run '{}': {error}.\n",
-        for_terminal(program)
-    ));
-    if error.kind() == io::ErrorKind::NotFound {
-        NOT_FOUND
-    } else {
-        NOT_RUN
-    }
+    ending.exit();
 }
 
 /// A notification from another thread to the main thread.
@@ -220,6 +182,24 @@ enum Event {
     Due(Result<bool, Failure>),
     Signal(Received),
     ChildExited,
+}
+
+impl Event {
+    fn into_signal(self) -> Option<Received> {
+        match self {
+            Self::Signal(received) => Some(received),
+            _ => None,
+        }
+    }
+}
+
+impl From<Notification> for Event {
+    fn from(notification: Notification) -> Self {
+        match notification {
+            Notification::Signal(received) => Self::Signal(received),
+            Notification::ChildExited => Self::ChildExited,
+        }
+    }
 }
 
 /// Performs the I/O for a [`Claim`].
@@ -250,7 +230,7 @@ impl Lock<'_> {
                 Some(Event::Unreachable(failure)) => return Err(failure),
                 Some(Event::Signal(received)) => {
                     self.end_session(WITHDRAW_MAX);
-                    signals::die_of(received.signal);
+                    exit::die_of(received.signal);
                 }
                 _ => {}
             }
@@ -288,9 +268,10 @@ impl Lock<'_> {
     }
 
     /// Keeps the lock until the job has ended, and stops the job if the lock is lost.
-    fn supervise(&mut self, mut job: Job) -> ExitStatus {
+    fn supervise(&mut self, mut job: Job) -> Ending {
         let mut is_lost = false;
         let mut limit = None;
+        let mut stop = None;
         loop {
             let now = lease_time();
             if let Some(until) = self
@@ -309,13 +290,23 @@ impl Lock<'_> {
                 is_lost = true;
             }
             if let Some(status) = job.poll(now) {
-                return status;
+                // A supervisor must see a failure, so that it starts the job again.
+                if is_lost {
+                    return Ending::of(status, None);
+                }
+                let late_stop = || exit::late_stop(status, &self.events, Event::into_signal);
+                return Ending::of(status, stop.or_else(late_stop));
             }
             let lost_at = self.claim.lost_at().filter(|_| !is_lost);
             if let Some(Event::Signal(received)) =
                 self.next_event(earliest([lost_at, job.poll_timeout(now)]))
             {
-                job.forward(received, job::Stop::All);
+                stop = stop.or(received.as_stop());
+                // A hangup usually means that the terminal is gone.
+                if received.as_stop().is_some() || received.signal == Signal::HUP {
+                    job.interrupt();
+                }
+                job.forward(received, Stop::All);
             }
         }
     }
@@ -377,28 +368,4 @@ impl Lock<'_> {
         }
         false
     }
-}
-
-/// Prints to standard error without blocking. The caller has to stop the job in time even if
-/// standard error is a full pipe or a paused terminal.
-fn report(text: &str) {
-    const WAIT_MAX: Duration = Duration::from_millis(50);
-    let text = text.to_owned();
-    let (done, printed) = mpsc::channel();
-    let print = move || {
-        complain(&text);
-        _ = done.send(());
-    };
-    if thread::Builder::new().spawn(print).is_ok() {
-        _ = printed.recv_timeout(WAIT_MAX);
-    }
-}
-
-/// The time by which leases run out. It counts the suspension of this machine.
-fn lease_time() -> Instant {
-    Instant::now() + suspension::total()
-}
-
-fn earliest<const N: usize>(moments: [Option<Instant>; N]) -> Option<Instant> {
-    moments.into_iter().flatten().min()
 }

@@ -11,7 +11,7 @@ use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{MemberStatus, Query, QueryRecord, QueryRecordKind, Record};
 
-use super::connection::{OrFailed as _, connect, with_connection};
+use super::connection::{OrFailed as _, connect_to_diagnose, with_connection};
 use super::encoding::{Format, with_format};
 use super::interrupt::when_interrupted;
 use super::progress::Progress;
@@ -54,7 +54,7 @@ pub fn flags() -> FlagSet {
 pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let is_verbose = parsed[VERBOSE] && format == Format::Text;
-    let mut client = connect(parsed)?;
+    let mut client = connect_to_diagnose(parsed)?;
     let members = client.members().or_failed("getting members")?;
     let live = members
         .iter()

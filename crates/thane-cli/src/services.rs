@@ -1,5 +1,8 @@
 //! `thane services`: lists the cluster's services, and manages an agent's services.
 
+mod registration;
+pub mod run;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
@@ -14,7 +17,7 @@ use thane_wire::rpc::{
     DeregisterService, ListServices, MaintainService, RegisterServices, ServiceEntry,
 };
 
-use super::connection::{call, with_connection};
+use super::connection::{call, call_on, connect_as_host, with_connection};
 use super::encoding::{Format, with_format};
 
 thane_term::flags! {
@@ -65,7 +68,11 @@ pub fn list_flags() -> FlagSet {
 
 pub fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
-    let entries = call(parsed, "listing services", &ListServices::default())?;
+    let entries = call_on(
+        connect_as_host(parsed)?,
+        "listing services",
+        &ListServices::default(),
+    )?;
     let mut services: BTreeMap<&str, Summary<'_>> = BTreeMap::new();
     for entry in &entries {
         services.entry(&entry.name).or_default().add(entry);
@@ -131,8 +138,8 @@ pub fn show(parsed: &Parsed, output: &mut Output) -> CommandResult {
         return Err(Failure::Usage("Specify exactly one service name."));
     };
     let format = Format::of(parsed)?;
-    let entries = call(
-        parsed,
+    let entries = call_on(
+        connect_as_host(parsed)?,
         "listing services",
         &ListServices { name: name.clone() },
     )?;

@@ -7,7 +7,7 @@ use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output, advise};
 use thane_wire::rpc::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 
-use super::connection::{call, connect, failed, with_connection};
+use super::connection::{call, call_on, connect, connect_to_diagnose, failed, with_connection};
 use super::encoding::{Format, with_format};
 
 const ONLY_THIS_AGENT: &str =
@@ -27,7 +27,11 @@ pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> CommandResult {
     show(
         parsed,
         output,
-        &call(parsed, "listing signing keys", &MemberKeys)?,
+        &call_on(
+            connect_to_diagnose(parsed)?,
+            "listing signing keys",
+            &MemberKeys,
+        )?,
     )
 }
 

@@ -17,7 +17,7 @@ use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, OrderStatus, OrderVote
 
 use self::directory::Change;
 use super::Command;
-use super::connection::{OrFailed as _, call, connect, with_connection};
+use super::connection::{OrFailed as _, call, connect_to_diagnose, with_connection};
 use super::encoding::{Format, with_format};
 use super::fan_out::with_cell;
 use super::signed_change::with_key_file;
@@ -99,7 +99,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
 
 pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
-    let mut client = connect(parsed)?;
+    let mut client = connect_to_diagnose(parsed)?;
     let voters = client
         .call(&OrderStatus)
         .or_failed("getting the voters' status")?;

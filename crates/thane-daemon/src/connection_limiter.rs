@@ -49,6 +49,18 @@ impl ConnectionLimiter {
         _ = self.make_room() || self.close(|_activity| true);
     }
 
+    /// Closes the oldest silent connection if there are already `most` of them.
+    pub(crate) fn limit_silent(&mut self, most: usize) {
+        self.taken.retain(|(task, _activity)| !task.is_finished());
+        let silent = self
+            .taken
+            .iter()
+            .filter(|(_task, activity)| !activity.is_set());
+        if silent.count() >= most {
+            self.close(|activity| !activity.is_set());
+        }
+    }
+
     /// Assigns a slot to the task that serves a connection.
     pub(crate) fn take(&mut self, task: AbortHandle, activity: Activity) {
         self.taken.push((task, activity));

@@ -19,6 +19,7 @@ mod monitor;
 mod outbox;
 mod pipeline;
 mod queries;
+mod seats;
 mod streams;
 mod writer;
 
@@ -34,18 +35,12 @@ use thane_term::{hostport, unix_socket};
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
-use crate::connection_limiter::{Activity, ConnectionLimiter};
+use self::seats::{SHORT_STAY_MAX, Seat, Seats};
+use crate::connection_limiter::Activity;
 use crate::drop_counters::NoticeLimit;
 use crate::machine::Machine;
 use crate::operations::Backend;
 use crate::unix_listener::{self, SocketFile};
-
-/// Maximum number of connected clients. A new client evicts the one that has been silent longest.
-/// If all clients have sent a request, the new connection is closed immediately.
-const CLIENTS_MAX: usize = 256;
-/// The number of additional clients on this machine, so that remote clients cannot lock out the
-/// command line.
-const LOCAL_RESERVE: usize = 16;
 
 /// The delay after `accept` fails, for example because file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
@@ -97,15 +92,15 @@ impl RpcServer {
         self.listener.tcp_addr()
     }
 
-    /// Serves clients until dropped, which closes all connections.
-    pub(crate) async fn run(self, backend: Arc<Backend>) {
+    /// Serves clients until dropped, which closes all connections. This host has [reserves](seats)
+    /// beyond `clients_max`.
+    pub(crate) async fn run(self, backend: Arc<Backend>, clients_max: usize) {
         let shared = Arc::new(Shared {
             backend: Arc::clone(&backend),
         });
         let _for_cells = cells::serve(&backend);
         let mut clients = JoinSet::new();
-        let mut limiter = ConnectionLimiter::new(CLIENTS_MAX);
-        let mut reserve = ConnectionLimiter::new(LOCAL_RESERVE);
+        let mut seats = Seats::new(clients_max);
         let mut notices = NoticeLimit::default();
         let mut maintenance = pin!(backend.maintain());
         loop {
@@ -118,14 +113,13 @@ impl RpcServer {
             };
             match accepted {
                 Ok((stream, peer)) => {
-                    let slots = if limiter.make_room() {
-                        &mut limiter
-                    } else if peer.ip().to_canonical().is_loopback() && reserve.make_room() {
-                        &mut reserve
-                    } else {
+                    // A client on this host that dials another of its addresses comes from that one.
+                    let ip = peer.ip().to_canonical();
+                    let is_local = ip.is_loopback() || stream.local_ip() == Some(ip);
+                    let Some((slots, seat)) = seats.find(is_local) else {
                         crate::drop_counters::RPC_CLIENTS.count();
                         if notices.is_due(Instant::now()) {
-                            warn!(target: "agent.ipc", "Refused client {peer}: reached the limit of {CLIENTS_MAX} clients");
+                            warn!(target: "agent.ipc", "Refused client {peer}: reached the limit of {clients_max} clients");
                         }
                         continue;
                     };
@@ -134,7 +128,7 @@ impl RpcServer {
                         metrics.ipc_accepted();
                     }
                     let activity = Activity::default();
-                    let serving = serve(stream, peer, Arc::clone(&shared), activity.clone());
+                    let serving = serve(stream, peer, Arc::clone(&shared), activity.clone(), seat);
                     // Large tasks fragment glibc's heap. See "Memory" in the documentation of
                     // `thane_order`.
                     slots.take(clients.spawn(Box::pin(serving)), activity);
@@ -154,8 +148,18 @@ impl RpcServer {
     }
 }
 
-async fn serve(stream: AnySocket, peer: SocketAddr, shared: Arc<Shared>, activity: Activity) {
-    client::serve(stream, peer, shared, &activity).await;
+async fn serve(
+    stream: AnySocket,
+    peer: SocketAddr,
+    shared: Arc<Shared>,
+    activity: Activity,
+    seat: Seat,
+) {
+    let serving = client::serve(stream, peer, shared, &activity, seat);
+    tokio::select! {
+        () = serving => {}
+        () = tokio::time::sleep(SHORT_STAY_MAX), if seat == Seat::Short => {}
+    }
 }
 
 /// Explains why a socket could not be bound, using Go's message and a suggested fix.
@@ -201,7 +205,7 @@ mod tests {
             .reconfigure(thane::access::AuthorizerSettings::with_root_token(Some(
                 key,
             )));
-        let serving = tokio::spawn(server.run(backend));
+        let serving = tokio::spawn(server.run(backend, 1));
         let mut values = ValueDecoder::new();
         for (seq, (request, errors)) in (1..).zip(conversation) {
             let mut bytes = Vec::new();

@@ -29,6 +29,7 @@ mod index;
 mod kv;
 pub(crate) mod openapi;
 mod operator;
+mod parts;
 mod payload;
 pub(crate) mod prepared;
 mod reads;
@@ -58,6 +59,8 @@ use crate::{Api, KeysFrom};
 #[derive(Debug)]
 pub(crate) struct Shared {
     answers: reads::Answers,
+    service_names: parts::PartCache<catalog::Names>,
+    node_checks: parts::PartCache<health::NodeChecks>,
     relays: relays::Relays,
     keys: kv::Keys,
     events: events::Recent,
@@ -72,6 +75,8 @@ impl Shared {
             .set_fallback(prepared::instances_in);
         Self {
             answers: reads::Answers::default(),
+            service_names: parts::PartCache::default(),
+            node_checks: parts::PartCache::default(),
             relays: relays::Relays::default(),
             keys: kv::Keys::default(),
             events,
@@ -80,6 +85,14 @@ impl Shared {
 }
 
 impl Api {
+    fn service_names(&self) -> &parts::PartCache<catalog::Names> {
+        &self.0.consul.service_names
+    }
+
+    fn node_checks(&self) -> &parts::PartCache<health::NodeChecks> {
+        &self.0.consul.node_checks
+    }
+
     fn answers(&self) -> &reads::Answers {
         &self.0.consul.answers
     }

@@ -43,8 +43,9 @@ pub use self::params::Params;
 #[doc(hidden)]
 pub use self::server::{AnyListener, AnySocket, serve_any};
 pub use self::server::{
-    Attached, Declaration, DeclaredRoute, Drain, EVENT_STREAM, InFlight, Limits, Listener,
-    Observer, Refusal, Responded, Silence, Site, Socket, Tls, Upgraded, serve, serve_all, upgrade,
+    Attached, Declaration, DeclaredRoute, Direct, Drain, EVENT_STREAM, InFlight, Limits, Listener,
+    Observer, Refusal, Responded, Silence, Site, Socket, Tls, Upgraded, serve, serve_all,
+    tcp_client_name, unix_client_name, upgrade,
 };
 
 /// The media type of most responses.

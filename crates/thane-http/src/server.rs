@@ -6,6 +6,7 @@
 //! Consul clients rely on that.
 
 mod any_socket;
+mod client_name;
 mod connection;
 pub(crate) mod declarations;
 mod drain;
@@ -45,6 +46,7 @@ use thane::sync::lock;
 use tokio::task::JoinSet;
 
 pub use self::any_socket::{AnyListener, AnySocket};
+pub use self::client_name::{Direct, tcp_client_name, unix_client_name};
 use self::connection::{Connection, Transport};
 pub use self::declarations::{Declaration, DeclaredRoute};
 pub use self::drain::{Drain, InFlight};
@@ -222,8 +224,10 @@ impl Server {
 
     async fn connect(self: Arc<Self>, stream: AnySocket, slot: Slot) {
         let is_local = slot.address.is_loopback() || stream.local_ip() == Some(slot.address);
+        let local_name = is_local.then(|| stream.client_name());
+        let local_name = local_name.as_deref();
         match &self.tls {
-            None => self.converse(stream, slot.address, is_local).await,
+            None => self.converse(stream, slot.address, local_name).await,
             Some(tls) => {
                 let secured = async {
                     let handshake = tokio::time::timeout(
@@ -231,7 +235,7 @@ impl Server {
                         tls.acceptor().accept(stream),
                     );
                     if let Ok(Ok(stream)) = handshake.await {
-                        self.converse(stream, slot.address, is_local).await;
+                        self.converse(stream, slot.address, local_name).await;
                     }
                 };
                 // Boxed, so that thousands of plain connections do not reserve memory for TLS.
@@ -240,7 +244,9 @@ impl Server {
         }
     }
 
-    async fn converse(&self, transport: impl Transport, client: IpAddr, is_local: bool) {
+    /// Serves one connection. `local_name` is the name of the client's socket, if that is on this
+    /// machine.
+    async fn converse(&self, transport: impl Transport, client: IpAddr, local_name: Option<&str>) {
         let exchange = &Exchange::default();
         let caller = &Caller::new(Client::Address(client));
         let silence = Silence::default();
@@ -254,11 +260,14 @@ impl Server {
                     .to_str()
                     .is_ok_and(|text| text.contains("text/event-stream"))
             };
-            if !is_local
-                && !request.method().is_safe()
+            if !request.method().is_safe()
                 && request.headers().get(header::ACCEPT).is_some_and(is_stream)
             {
-                request.extensions_mut().insert(silence.clone());
+                match local_name {
+                    None => _ = request.extensions_mut().insert(silence.clone()),
+                    Some(seen) if client_name::is_proxied(request.headers(), seen) => {}
+                    Some(_) => _ = request.extensions_mut().insert(Direct),
+                }
             }
             exchange.begin(&request);
             let responded = self

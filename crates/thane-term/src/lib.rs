@@ -22,5 +22,6 @@ pub mod hostport;
 pub mod local_time;
 pub mod output;
 pub mod secret_files;
+pub mod systemd;
 pub mod terminal;
 pub mod unix_socket;

@@ -31,6 +31,12 @@ pub fn dial(path: &Path, timeout: Duration) -> anyhow::Result<Socket> {
 /// Like [`dial`], but returns the system's error.
 pub fn connect(path: &Path, timeout: Duration) -> io::Result<Socket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    // The kernel gives the socket a unique name, by which the agent can tell it from a proxy's.
+    // Without one, the connection still works.
+    #[cfg(target_os = "linux")]
+    {
+        _ = socket.bind(&SockAddr::unix("")?);
+    }
     // This also limits the wait for room in the listener's backlog.
     socket.set_write_timeout(Some(timeout))?;
     socket.connect(&SockAddr::unix(path)?)?;

@@ -101,7 +101,10 @@ pub use services::*;
 pub use thane::Declares;
 pub use thane::{Forwarding, RpcCommand, Service, ThaneRequest, TimeoutClass};
 pub use topics::*;
-pub use typed_errors::{LoginOffer, encode_typed_error, encode_typed_handshake, mark_stale};
+pub use typed_errors::{
+    LoginOffer, add_client_address, encode_handshake_for_address, encode_typed_error,
+    encode_typed_handshake, mark_stale,
+};
 
 #[allow(deprecated, reason = "applications may still use them")]
 pub use crate::compat::v0_1_2::{Handler, Patience};

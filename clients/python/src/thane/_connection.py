@@ -75,6 +75,14 @@ class Connection:
         if self._socket:
             self._socket.close()
 
+    def own_address(self) -> str:
+        """The address of this end, by which the agent can tell this process from a proxy."""
+        address = self._own_socket().getsockname()
+        if isinstance(address, tuple):
+            host, port = address[:2]
+            return f"[{host.partition('%')[0]}]:{port}" if ":" in host else f"{host}:{port}"
+        return "@" + os.fsdecode(address).lstrip("\0")
+
     def has_expired(self) -> bool:
         return now() - self._used > _IDLE_SECONDS_MAX
 
@@ -161,6 +169,10 @@ class Connection:
         self._socket.setblocking(False)
         if family in (socket.AF_INET, socket.AF_INET6):
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        elif sys.platform == "linux":
+            # The kernel chooses a unique name. Without one, the connection still works.
+            with suppress(OSError):
+                self._socket.bind("")
         await self.runtime.connect(self._socket, address, self.timeout)
 
     def _own_socket(self) -> socket.socket:

@@ -45,7 +45,8 @@ class Settings:
 
 
 def _token() -> str:
-    if token := os.getenv("THANE_TOKEN"):
+    # A shell keeps the carriage returns of a file that was saved with CRLF.
+    if token := os.getenv("THANE_TOKEN", "").rstrip("\r"):
         return token
     file = os.getenv("CONSUL_HTTP_TOKEN_FILE")
     try:

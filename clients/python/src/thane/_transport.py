@@ -185,6 +185,8 @@ class Transport:
             with self.failures(connection, None):
                 await connection.open(self.settings)
         with self.failures(connection, method):
+            if accept == "text/event-stream":
+                headers["X-Thane-Client-Addr"] = connection.own_address()
             await connection.request(method, target, headers, body)
             if connection.status < 300:
                 return connection

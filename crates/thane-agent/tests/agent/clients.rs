@@ -413,8 +413,44 @@ fn a_client_that_does_not_read_is_disconnected_without_affecting_others() {
 
 #[test]
 fn a_client_over_the_limit_is_refused() {
-    let agent = Agent::start(&["-node=alpha"]);
-    let clients: Vec<_> = (0..256 + 16).map(|_client| agent.client()).collect();
+    // With this few files, the limit is the smallest.
+    let mut command = std::process::Command::new("sh");
+    command.args([
+        "-c",
+        r#"ulimit -n 1024; exec "$@""#,
+        "sh",
+        env!("CARGO_BIN_EXE_thane"),
+    ]);
+    command.args([
+        "agent",
+        "-services",
+        "-bind=127.0.0.1:0",
+        "-rpc-addr=127.0.0.1:0",
+    ]);
+    let agent = Agent::run(command);
+    agent.wait_for("Log data will now stream in");
+    let mut clients: Vec<_> = (0..256 + 16).map(|_client| agent.client()).collect();
+
+    for _job in 0..20 {
+        let mut job = agent.client();
+        let stream = Request::Stream {
+            filter: "*".to_owned(),
+            immediate: false,
+        };
+        let refusal = &job.ask(2, &stream, 1)[0]["Error"];
+        assert!(
+            refusal.as_str().unwrap().contains("too many RPC clients"),
+            "{refusal}"
+        );
+        job.until_closed();
+    }
+    let (_, findings) = crate::support::commands::try_command(&agent, &["doctor"]);
+    assert!(
+        findings.contains("RPC connections were rejected"),
+        "{findings}"
+    );
+
+    clients.extend((0..16).map(|_client| agent.client()));
     assert_eq!(agent.connect().until_closed(), Vec::<Value>::new());
     agent.wait_for("reached the limit of 256 clients");
     drop(clients);

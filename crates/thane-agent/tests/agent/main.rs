@@ -70,6 +70,8 @@ mod releases;
 mod reload;
 mod restarts;
 mod seeds;
+#[cfg(target_os = "linux")]
+mod services_run;
 mod start;
 mod stress;
 mod topics;

@@ -50,6 +50,17 @@ pub(super) fn dial(address: &str, timeout: Duration) -> anyhow::Result<Socket> {
     Err(first_error.unwrap_or_else(|| anyhow!("dial tcp: lookup {host}: no such host")))
 }
 
+/// Returns the address of our end of a connection, in the form in which an agent reports it.
+pub(super) fn own_address(socket: &Socket) -> String {
+    let Ok(address) = socket.local_addr() else {
+        return String::new();
+    };
+    match address.as_socket() {
+        Some(address) => thane_http::tcp_client_name(address),
+        None => thane_http::unix_client_name(address.as_abstract_namespace()),
+    }
+}
+
 /// Resolves a host name or IP address.
 fn resolve(host: &str, port: u16) -> anyhow::Result<Vec<SocketAddr>> {
     if let Some(ip) = thane::parse_ip(host).map_err(anyhow::Error::msg)? {

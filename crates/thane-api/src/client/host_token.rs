@@ -21,7 +21,7 @@ pub fn render(rpc_addr: &str, secret: &str) -> String {
 /// Returns the secret if the file belongs to the agent at this address. The path comes from an
 /// unauthenticated server, which must not obtain another agent's secret.
 fn secret_for<'a>(text: &'a str, address: &str, peer: Option<SocketAddr>) -> Option<&'a str> {
-    let (secret, rpc_addr) = text.strip_prefix(PREFIX)?.split_once(' ')?;
+    let (secret, rpc_addr) = parse(text)?;
     let is_owner = match (rpc_addr.parse::<SocketAddr>(), peer) {
         (Ok(own), Some(peer)) if own.ip().is_unspecified() => {
             peer.ip().is_loopback() && peer.port() == own.port()
@@ -32,7 +32,24 @@ fn secret_for<'a>(text: &'a str, address: &str, peer: Option<SocketAddr>) -> Opt
     is_owner.then_some(secret)
 }
 
+/// Returns the secret in a file, if an earlier run has written it for the same RPC address.
+pub fn read_own(path: &Path, rpc_addr: &str) -> Option<String> {
+    let text = String::from_utf8(contents(path, FILE_BYTES_MAX).ok()?).ok()?;
+    let (secret, owner) = parse(&text)?;
+    (owner == rpc_addr && !secret.is_empty()).then(|| secret.to_owned())
+}
+
+fn parse(text: &str) -> Option<(&str, &str)> {
+    text.strip_prefix(PREFIX)?.split_once(' ')
+}
+
 impl Client {
+    /// Like [`Client::log_in_as_host`], but only once a request is denied. That request is repeated.
+    pub fn fall_back_to_host(&mut self, address: &str) {
+        let has_token = !self.login_offer.host_token_file.is_empty();
+        self.host_fallback = has_token.then(|| address.to_owned());
+    }
+
     /// Authenticates with the host token of the agent at `address`, if it has one that this user
     /// can read.
     pub fn log_in_as_host(&mut self, address: &str) {

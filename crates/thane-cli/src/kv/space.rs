@@ -82,8 +82,24 @@ pub(crate) struct Keys {
 impl Keys {
     /// Connects to the agent. `what` describes the command's action for error messages.
     pub(crate) fn connect(parsed: &Parsed, what: &str) -> Result<Self, Failure> {
+        Self::connect_with(parsed, what, |_client| ())
+    }
+
+    /// Like [`Keys::connect`], for a command that reads no key, which the host token may run.
+    pub(super) fn connect_to_diagnose(parsed: &Parsed, what: &str) -> Result<Self, Failure> {
+        Self::connect_with(parsed, what, |client| {
+            connection::allow_host_login(parsed, client);
+        })
+    }
+
+    fn connect_with(
+        parsed: &Parsed,
+        what: &str,
+        prepare: impl FnOnce(&mut Client),
+    ) -> Result<Self, Failure> {
         let chosen = chosen(parsed)?;
         let mut keys = Self::in_space(parsed, chosen.unwrap_or(KeySpace::Store))?;
+        prepare(&mut keys.client);
         if chosen.is_none() {
             let spaces = keys.spaces().or_failed(what)?;
             keys.space = KeySpace::named(&spaces.default).unwrap_or(KeySpace::Store);

@@ -22,7 +22,7 @@ use thane_wire::rpc::{
 };
 
 use super::claim::RETRY;
-use super::{Event, Lock, WITHDRAW_MAX, lease_time, report, signals};
+use super::{Event, Lock, WITHDRAW_MAX, exit, lease_time, report};
 use crate::connection::{connect, failed};
 
 impl Lock<'_> {
@@ -51,7 +51,7 @@ impl Lock<'_> {
                 Some(Event::Due(result)) => return result,
                 Some(Event::Signal(received)) => {
                     self.end_session(WITHDRAW_MAX);
-                    signals::die_of(received.signal);
+                    exit::die_of(received.signal);
                 }
                 _ => {}
             }

@@ -4,15 +4,17 @@
 //! | --- | --: |
 //! | HTTP clients | 12,288 |
 //! | health checks | 576 |
-//! | RPC clients | 272 |
+//! | RPC clients, with the operator's reserve | 288 |
+//! | further RPC clients | up to 3,840 |
 //! | DNS clients | 256 |
 //! | streams from other members, with the voters' reserve | 576 |
 //! | streams between cells | 640 |
-//! | outgoing streams, handlers and storage | the remaining 752 of the [reserve](RESERVE) |
+//! | outgoing streams, handlers and storage | the remaining 736 of the [reserve](RESERVE) |
 //! | further members that call this agent, which matters on a voter | 1,024 of the reserve, and up to 15,360 |
 //!
-//! With a lower limit, the last row shrinks first, and then the first. Members then borrow the
-//! files that HTTP clients are far from needing, and return them as those clients connect.
+//! With a lower limit, the further RPC clients shrink to 1,024 first, then the last row, then those
+//! RPC clients, and then the first row. Members borrow the files that HTTP clients are far from
+//! needing, and return them as those clients connect.
 
 use thane::Node;
 use thane_http::Limits;
@@ -30,6 +32,13 @@ const MEMBERS_MAX: usize = 16_384;
 /// The unused HTTP connections that members cannot borrow. They absorb a burst of clients in the few
 /// seconds that members need to return the rest.
 const HTTP_HEADROOM: usize = 4096;
+/// The RPC clients that the reserve has room for.
+const RPC_IN_RESERVE: usize = 256;
+/// The further RPC clients that come before further members. A job that waits for a lock has two
+/// connections, so this is enough for hundreds of them.
+const RPC_BEFORE_MEMBERS: usize = 1024;
+/// Maximum number of RPC clients. Each is a process on this host.
+const RPC_MAX: usize = 4096;
 /// The loan changes in steps of this size, so that few HTTP connections affect it.
 const LOAN_STEP: usize = 1024;
 
@@ -43,16 +52,35 @@ impl FileLimit {
         Limits::default().connections + RESERVE
     }
 
+    /// The smallest file limit at which members need no loan.
+    fn for_all_members() -> usize {
+        Self::sufficient() + RPC_BEFORE_MEMBERS + MEMBERS_MAX - MEMBERS_IN_RESERVE
+    }
+
     /// The file limit above which the agent has no use for more.
     fn wanted() -> usize {
-        Self::sufficient() + MEMBERS_MAX
+        Self::for_all_members() + RPC_MAX - RPC_IN_RESERVE - RPC_BEFORE_MEMBERS
+    }
+
+    /// The number of RPC clients, apart from the reserves for this host.
+    pub(super) fn for_rpc(self) -> usize {
+        let before_members = self
+            .0
+            .saturating_sub(Self::sufficient())
+            .min(RPC_BEFORE_MEMBERS);
+        let after_members = self.0.saturating_sub(Self::for_all_members());
+        after_members
+            .saturating_add(RPC_IN_RESERVE + before_members)
+            .min(RPC_MAX)
     }
 
     /// The number of connections that other members may keep open for calls, beyond the 256 that
     /// every node allows, while this many HTTP connections are open.
     pub(super) fn for_members(self, http_open: usize) -> u32 {
         let in_reserve = self.reserve().saturating_sub(RESERVE - MEMBERS_IN_RESERVE);
-        let spare = self.0.saturating_sub(Self::sufficient());
+        let spare = self
+            .0
+            .saturating_sub(Self::sufficient() + RPC_BEFORE_MEMBERS);
         let kept_for_http = (http_open + 1).next_multiple_of(LOAN_STEP) + HTTP_HEADROOM;
         let loan = self.for_http().saturating_sub(kept_for_http);
         spare.saturating_add(in_reserve + loan).min(MEMBERS_MAX) as u32
@@ -60,7 +88,7 @@ impl FileLimit {
 
     /// Adjusts the members' share as HTTP connections open and close.
     pub(super) async fn share(self, node: Node, mut http_open: watch::Receiver<usize>) {
-        if self.0 >= Self::wanted() {
+        if self.0 >= Self::for_all_members() {
             return;
         }
         let mut allowed = self.for_members(0);
@@ -150,12 +178,26 @@ mod tests {
             (1024, 0),
             (8192, 1024),
             (16_384, 1024),
-            (20_000, 4640),
+            (20_000, 3616),
             (32_768, 16_384),
             (usize::MAX, 16_384),
         ] {
             let share = FileLimit(files).for_members(Limits::default().connections);
             assert_eq!(share, expected, "{files} files");
+        }
+    }
+
+    #[test]
+    fn rpc_clients_get_only_what_http_clients_leave() {
+        for (files, expected) in [
+            (1024, 256),
+            (16_384, 256),
+            (20_000, 1280),
+            (32_768, 1280),
+            (FileLimit::wanted(), 4096),
+            (usize::MAX, 4096),
+        ] {
+            assert_eq!(FileLimit(files).for_rpc(), expected, "{files} files");
         }
     }
 

@@ -73,8 +73,8 @@ async fn claim(State(context): State<Context>, mut caller: Caller, request: Requ
             Error::unavailable("This agent has too many streams; send only heartbeats.").into(),
         );
     }
-    // Across a network, a closed connection says nothing about the process.
-    let lifeline = request.silence.is_none().then_some(lifeline);
+    // Across a network or a proxy, a closed connection says nothing about the process.
+    let lifeline = request.is_direct.then_some(lifeline);
     let mut response = context.stream(Registered {
         result: Some(event(&result)),
         lifeline,

@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use thane::{Error, MemberFilter, Tags};
-use thane_http::{Params, Silence};
+use thane_http::{Direct, Params, Silence};
 use thane_term::goflags::{GoDuration, nearest, parse_duration};
 
 use super::response::HttpError;
@@ -34,6 +34,8 @@ pub(crate) struct Request {
     headers: HeaderMap,
     body: Bytes,
     pub(super) silence: Option<Silence>,
+    /// Whether the end of the connection is the end of the client. See [`Direct`].
+    pub(super) is_direct: bool,
 }
 
 impl<S: Sync> FromRequest<S> for Request {
@@ -48,6 +50,7 @@ impl<S: Sync> FromRequest<S> for Request {
             headers: parts.headers,
             body,
             silence: parts.extensions.remove(),
+            is_direct: parts.extensions.get::<Direct>().is_some(),
         })
     }
 }

@@ -16,6 +16,7 @@ use super::Shared;
 use super::commands::{Next, Session};
 use super::halves::{self, ReadHalf};
 use super::outbox::Outbox;
+use super::seats::Seat;
 use super::writer::{WRITE_TIMEOUT, Writer};
 use crate::connection_limiter::Activity;
 
@@ -36,10 +37,12 @@ pub(super) async fn serve(
     peer: SocketAddr,
     shared: Arc<Shared>,
     activity: &Activity,
+    seat: Seat,
 ) {
+    let client_name = socket.client_name();
     let (read_half, mut write_half) = halves::split(&mut socket);
     let outbox = Arc::new(Outbox::new(peer));
-    let mut session = Session::new(shared, Arc::clone(&outbox));
+    let mut session = Session::new(shared, Arc::clone(&outbox), client_name, seat);
     let written = {
         let writer = Writer::new(&write_half, &outbox);
         let reading = async {
@@ -215,9 +218,19 @@ async fn next_step(
         refusal,
         mut has_waited,
     } = std::mem::take(unfinished);
-    if let Some(refusal) = refusal {
+    let command = request.command();
+    let step = if session.seat.ends_after(&command) {
+        Step::Closes
+    } else {
+        Step::Handled
+    };
+    let no_room = session
+        .seat
+        .refusal(&command)
+        .inspect(|_| crate::drop_counters::RPC_CLIENTS.count());
+    if let Some(refusal) = refusal.or(no_room) {
         session.refuse_in_order(seq, &request, &refusal).await;
-        return Ok(Step::Handled);
+        return Ok(step);
     }
     if let Some(intake) = &mut intake {
         intake.complete(bytes);
@@ -235,11 +248,11 @@ async fn next_step(
         has_waited = true;
     }
     if matches!(request, Request::Handshake { .. }) {
-        session.use_typed_errors(decoder.wants_typed_errors());
+        session.use_options(decoder);
     }
     // A client that has exited must leave the queue. Otherwise it would get the lock, and hold it
     // until its lease expires.
-    let waits_for_lock = request.command().name() == TakeLock::NAME;
+    let waits_for_lock = command.name() == TakeLock::NAME;
     let next = {
         let handled = session.handle(seq, request, intake, ticket);
         tokio::pin!(handled);
@@ -263,7 +276,7 @@ async fn next_step(
     if session.is_filling() {
         deliver_responses(session, writer).await;
     }
-    Ok(Step::Handled)
+    Ok(step)
 }
 
 /// Completes when the client has closed the connection without sending another request.

@@ -23,6 +23,7 @@ use super::monitor::MonitorSink;
 use super::outbox::{Outbox, Source};
 use super::pipeline::{Pipeline, topic_of};
 use super::queries::{self, QUERIES_MAX};
+use super::seats::Seat;
 use super::streams::EventStream;
 use crate::events::filter::EventFilter;
 use crate::events::hub::{Hub, Timing};
@@ -49,9 +50,13 @@ pub(super) struct Session {
     dispatcher: Dispatcher,
     pipeline: Pipeline,
     outbox: Arc<Outbox>,
+    /// The name of the client's socket, which the response to the handshake reports.
+    client_name: String,
+    pub(super) seat: Seat,
     has_shaken_hands: bool,
     /// Whether the client requested error kinds in its handshake.
     has_typed_errors: bool,
+    wants_own_address: bool,
     /// Keyed by the sequence number of the request that started the stream.
     streams: BTreeMap<u64, Arc<EventStream>>,
     /// The hub that feeds the streams. It is set when the first stream starts.
@@ -81,14 +86,22 @@ pub(super) enum Next {
 }
 
 impl Session {
-    pub(super) fn new(shared: Arc<Shared>, outbox: Arc<Outbox>) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        outbox: Arc<Outbox>,
+        client_name: String,
+        seat: Seat,
+    ) -> Self {
         Self {
             dispatcher: Dispatcher::new(Caller::connected(&shared.backend, origin(&outbox))),
             pipeline: Pipeline::new(shared.backend.drain().clone()),
             shared,
             outbox,
+            client_name,
+            seat,
             has_shaken_hands: false,
             has_typed_errors: false,
+            wants_own_address: false,
             streams: BTreeMap::new(),
             hub: None,
             monitor: None,
@@ -110,10 +123,11 @@ impl Session {
         !self.has_shaken_hands && *command != Command::Handshake
     }
 
-    pub(super) fn use_typed_errors(&mut self, on: bool) {
+    pub(super) fn use_options(&mut self, decoder: &rpc::RequestDecoder) {
         // A second handshake is an error, and changes nothing.
         if !self.has_shaken_hands {
-            self.has_typed_errors = on;
+            self.has_typed_errors = decoder.wants_typed_errors();
+            self.wants_own_address = decoder.wants_client_address();
         }
     }
 
@@ -449,18 +463,23 @@ impl Session {
             return Err(Error::conflict(error_text::DUPLICATE_HANDSHAKE));
         }
         self.has_shaken_hands = true;
-        match self
-            .has_typed_errors
-            .then(|| self.dispatcher.caller.offer_login())
-            .flatten()
-        {
-            Some(offer) => {
-                let mut bytes = Vec::new();
-                offer.encode(seq, &mut bytes);
-                self.outbox.respond([bytes.into()]);
-            }
-            None => self.respond(seq, None),
+        if !self.has_typed_errors {
+            self.respond(seq, None);
+            return Ok(());
         }
+        let mut bytes = Vec::new();
+        match self.dispatcher.caller.offer_login() {
+            Some(offer) => offer.encode(seq, &mut bytes),
+            None => ResponseHeader {
+                seq,
+                error: String::new(),
+            }
+            .encode(&mut bytes),
+        }
+        if self.wants_own_address {
+            rpc::add_client_address(&mut bytes, &self.client_name);
+        }
+        self.outbox.respond([bytes.into()]);
         Ok(())
     }
 

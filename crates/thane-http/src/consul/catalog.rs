@@ -1,6 +1,7 @@
 //! Reads of `/v1/catalog/…`: services and nodes, regardless of their health.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
@@ -12,6 +13,7 @@ use thane::services::{Index, Instance, Subject, catalog};
 use super::blocking;
 use super::filter::fields;
 use super::fingerprint::Fingerprint;
+use super::parts::{Outputs, Part, Parts};
 use super::reads::{self, Found, Read};
 use super::records::{CatalogEntry, NodeEntry, ServiceEntry};
 use super::selection::{Near, Selection};
@@ -64,30 +66,78 @@ async fn services(State(api): State<Api>, read: Read) -> Reply {
     let find = |index: &Index| {
         // Load balancers remove the services that are missing from this list.
         index.ensure_complete().map_err(ApiError::internal)?;
-        let mut names: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let mut listed = Vec::new();
-        for instance in index.services().flat_map(|(_, instances)| instances) {
-            let entry = || CatalogEntry::new(index, instance, &api.settings().datacenter);
-            if selection.has_with_any_tags(instance) && reads::fits(filter.as_ref(), entry)? {
-                listed.push(instance);
-                let tags = names.entry(&instance.service.name).or_default();
-                tags.extend(instance.service.tags.iter().map(String::as_str));
+        let build = |service: &str| {
+            let mut listed = Vec::new();
+            for instance in index.service(service) {
+                let entry = || CatalogEntry::new(index, instance, &api.settings().datacenter);
+                if selection.has_with_any_tags(instance) && reads::fits(filter.as_ref(), entry)? {
+                    listed.push(instance);
+                }
             }
-        }
-        let mut hash = Fingerprint::new();
-        for (name, tags) in &mut names {
-            tags.sort_unstable();
-            tags.dedup();
-            hash = tags
-                .iter()
-                .fold(hash.text(name).number(tags.len() as u64), |hash, tag| {
-                    hash.text(tag)
-                });
-        }
-        Ok(Found::one(&names, hash.finish())?.tracking(listed.into_iter()))
+            Ok((!listed.is_empty()).then(|| Names::of(&listed)))
+        };
+        api.service_names()
+            .with(&read, index, Outputs::Unused, build, Names::assemble)
     };
     read.respond(&api, &[Subject::Names, Subject::Nodes], find)
         .await
+}
+
+/// What one service contributes to `catalog/services`.
+#[derive(Debug)]
+pub(super) struct Names {
+    /// Each spelling of its name, with the sorted tags of the instances that use it.
+    tags: Vec<(String, Vec<String>)>,
+    tracking: u64,
+}
+
+impl Names {
+    fn of(instances: &[&Instance]) -> Self {
+        let mut tags: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for Instance { service, .. } in instances {
+            tags.entry(&service.name).or_default().extend(&service.tags);
+        }
+        let owned = tags
+            .into_iter()
+            .map(|(name, tags)| (name.clone(), tags.into_iter().cloned().collect()));
+        Self {
+            tags: owned.collect(),
+            tracking: reads::tracking(instances.iter().copied()),
+        }
+    }
+
+    fn assemble(parts: &Parts<Self>) -> Result<Found, ApiError> {
+        let spellings = parts.by_name.values().flat_map(|part| &part.tags);
+        let names: BTreeMap<_, _> = spellings.map(|(name, tags)| (name, tags)).collect();
+        let mut hash = Fingerprint::new();
+        for (name, tags) in &names {
+            hash = hash.text(name).number(tags.len() as u64);
+            hash = tags.iter().fold(hash, |hash, tag| hash.text(tag));
+        }
+        let tracking = parts.by_name.values().map(|part| part.tracking);
+        Found::one(&names, tracking.fold(hash.finish(), u64::wrapping_add))
+    }
+}
+
+impl Part for Names {
+    fn all_names(index: &Index) -> Vec<Arc<str>> {
+        index.services().map(|(name, _)| Arc::clone(name)).collect()
+    }
+
+    fn name_in(subject: &Subject) -> Option<&Arc<str>> {
+        match subject {
+            Subject::Service(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let texts = self
+            .tags
+            .iter()
+            .flat_map(|(name, tags)| tags.iter().chain([name]));
+        texts.map(String::len).sum()
+    }
 }
 
 async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Reply {

@@ -1,16 +1,18 @@
 //! `/v1/health/…`: instances with their checks, and checks alone.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
 use axum::routing::get;
 use thane::access::{Kind, Need, Principal};
-use thane::services::{Health, Index, Instance, Service, Subject, catalog};
+use thane::services::{Check, Health, Index, Instance, Service, Subject, catalog};
 
 use super::filter::{Filter, fields};
 use super::fingerprint::Fingerprint;
-use super::reads::{self, Found, Read};
+use super::parts::{Outputs, Part};
+use super::reads::{self, Elements, Found, Read};
 use super::records::{CheckEntry, HealthEntry};
 use super::selection::{Near, Selection};
 use crate::error::Reply;
@@ -107,7 +109,7 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
 /// timestamp.
 fn with_digests<'a>(
     entries: impl Iterator<Item = CheckEntry<'a>>,
-    checks: &'a [thane::services::Check],
+    checks: &'a [Check],
     (index, node): (&'a Index, &'a catalog::Node),
     service: Option<&'a Service>,
 ) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
@@ -209,51 +211,30 @@ async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Reply {
 
 async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Reply {
     ensure_given(&state, "check state")?;
-    let health = Health::parse(&state);
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let near = Near::read(&api, &mut read).await;
+    let query = StateQuery {
+        state: &state,
+        selection,
+        filter,
+        principal: &read.principal,
+    };
+    let outputs = if query.filter.is_some() {
+        Outputs::Filtered
+    } else {
+        Outputs::Shown
+    };
     let find = |index: &Index| {
         index.ensure_complete().map_err(ApiError::internal)?;
-        let is_wanted = |health_of: Health| state == "any" || health == Some(health_of);
-        let mut nodes: Vec<_> = index
-            .nodes()
-            .filter(|node| selection.has_node(node))
-            .collect();
-        near.sort(&mut nodes, |it| it);
-        let checks = nodes.into_iter().flat_map(|node| {
-            let own = node
-                .checks
-                .iter()
-                .map(|it| it.health)
-                .zip(of_node(index, node));
-            let instances = index
-                .on_node(node)
-                .filter(|instance| read.principal.sees_instance(instance));
-            let of_services = instances.flat_map(|instance| {
-                instance
-                    .service
-                    .checks
-                    .iter()
-                    .map(|it| it.health)
-                    .zip(of_service(index, instance))
-            });
-            own.chain(of_services)
-        });
-        let found = Found::list(
-            checks
-                .filter(|(health, _)| is_wanted(*health))
-                .map(|(_, it)| it),
-            filter.as_ref(),
-        )?;
-        let listed = index.instances().filter(|it| {
-            it.service
-                .checks
-                .iter()
-                .any(|check| is_wanted(check.health))
-                && selection.has_with_any_tags(it)
-        });
-        Ok(found.tracking(listed))
+        let build = |node: &str| query.checks_of(index, node);
+        api.node_checks()
+            .with(&read, index, outputs, build, |parts| {
+                let mut nodes: Vec<_> = parts.by_name.iter().collect();
+                near.sort_by_name(&mut nodes, |(name, _)| name);
+                let elements: Vec<_> = nodes.into_iter().map(|(_, checks)| &checks.0).collect();
+                Ok(Elements::concat(&elements).into())
+            })
     };
     // Checks have the tags of their services.
     read.respond(
@@ -262,4 +243,75 @@ async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Rep
         find,
     )
     .await
+}
+
+/// What one node contributes to `health/state`.
+#[derive(Debug)]
+pub(super) struct NodeChecks(Elements);
+
+impl Part for NodeChecks {
+    fn all_names(index: &Index) -> Vec<Arc<str>> {
+        index.nodes().map(|node| Arc::clone(&node.name)).collect()
+    }
+
+    fn name_in(subject: &Subject) -> Option<&Arc<str>> {
+        match subject {
+            Subject::Node(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.0.bytes()
+    }
+}
+
+struct StateQuery<'a> {
+    state: &'a str,
+    selection: Selection,
+    filter: Option<Filter>,
+    principal: &'a Principal,
+}
+
+impl StateQuery<'_> {
+    fn checks_of(&self, index: &Index, name: &str) -> Result<Option<NodeChecks>, ApiError> {
+        let health = Health::parse(self.state);
+        let is_wanted = |check: &Check| self.state == "any" || health == Some(check.health);
+        let filter = self.filter.as_ref();
+
+        let mut found = Elements::default();
+        for node in index
+            .nodes_named(name)
+            .filter(|node| self.selection.has_node(node))
+        {
+            let own = node.checks.iter().zip(of_node(index, node));
+            found.extend(
+                own.filter(|(check, _)| is_wanted(check)).map(|(_, it)| it),
+                filter,
+            )?;
+
+            let instances = index
+                .on_node(node)
+                .filter(|instance| self.principal.sees_instance(instance))
+                .filter(|instance| instance.service.checks.iter().any(is_wanted));
+            for instance in instances {
+                let checks = instance
+                    .service
+                    .checks
+                    .iter()
+                    .zip(of_service(index, instance));
+                found.extend(
+                    checks
+                        .filter(|(check, _)| is_wanted(check))
+                        .map(|(_, it)| it),
+                    filter,
+                )?;
+                found.hash = found
+                    .hash
+                    .wrapping_add(reads::tracking([instance].into_iter()));
+            }
+        }
+        // An instance counts for the hash even if the filter rejects its checks.
+        Ok((found.bytes() > 0 || found.hash != 0).then_some(NodeChecks(found)))
+    }
 }

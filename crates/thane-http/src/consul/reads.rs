@@ -84,21 +84,80 @@ pub(crate) struct Found {
     is_empty: bool,
 }
 
-impl Found {
-    /// Makes blocking queries return when one of these instances changes, even if the body does not.
-    /// Gateways wait for that before they read the instances again.
-    pub(crate) fn tracking<'a>(mut self, instances: impl Iterator<Item = &'a Instance>) -> Self {
-        let digests = instances.map(|it| {
-            Fingerprint::new()
-                .text(&it.node.name)
-                .text(it.address())
-                .number(it.digest)
-                .finish()
-        });
-        self.hash = digests.fold(self.hash, u64::wrapping_add);
-        self
+/// Returns a term for a response's hash, so that blocking queries return when one of these instances
+/// changes, even if the body does not. Gateways wait for that before they read the instances again.
+pub(crate) fn tracking<'a>(instances: impl Iterator<Item = &'a Instance>) -> u64 {
+    let digests = instances.map(|it| {
+        Fingerprint::new()
+            .text(&it.node.name)
+            .text(it.address())
+            .number(it.digest)
+            .finish()
+    });
+    digests.fold(0, u64::wrapping_add)
+}
+
+/// Some elements of a JSON list.
+#[derive(Debug, Default)]
+pub(crate) struct Elements {
+    /// The elements, each preceded by a comma.
+    json: Vec<u8>,
+    /// The sum of their hashes.
+    pub(crate) hash: u64,
+}
+
+impl Elements {
+    /// Adds the elements that match the filter. Each comes with a hash of its contents.
+    pub(crate) fn extend<T: Serialize>(
+        &mut self,
+        elements: impl Iterator<Item = (u64, T)>,
+        filter: Option<&Filter>,
+    ) -> Result<(), ApiError> {
+        for (digest, element) in elements {
+            if !fits(filter, || &element)? {
+                continue;
+            }
+            self.hash = self.hash.wrapping_add(digest);
+            self.json.push(b',');
+            serde_json::to_writer(&mut self.json, &element).map_err(ApiError::internal)?;
+            size::check(self.json.len())?;
+        }
+        Ok(())
     }
 
+    pub(crate) fn concat(parts: &[&Self]) -> Self {
+        // The list needs up to two more bytes, for its brackets.
+        let mut json = Vec::with_capacity(parts.iter().map(|part| part.bytes()).sum::<usize>() + 2);
+        let mut hash = 0_u64;
+        for part in parts {
+            json.extend_from_slice(&part.json);
+            hash = hash.wrapping_add(part.hash);
+        }
+        Self { json, hash }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.json.len()
+    }
+}
+
+impl From<Elements> for Found {
+    fn from(Elements { mut json, hash }: Elements) -> Self {
+        let is_empty = json.is_empty();
+        match json.first_mut() {
+            Some(comma) => *comma = b'[',
+            None => json.push(b'['),
+        }
+        json.push(b']');
+        Self {
+            body: json.into(),
+            hash,
+            is_empty,
+        }
+    }
+}
+
+impl Found {
     /// Encodes a single value.
     pub(crate) fn one(value: &impl Serialize, hash: u64) -> Result<Self, ApiError> {
         Ok(Self {
@@ -113,26 +172,9 @@ impl Found {
         elements: impl Iterator<Item = (u64, T)>,
         filter: Option<&Filter>,
     ) -> Result<Self, ApiError> {
-        let mut hash = 0_u64;
-        let mut body = vec![b'['];
-        for (digest, element) in elements {
-            if !fits(filter, || &element)? {
-                continue;
-            }
-            hash = hash.wrapping_add(digest);
-            if body.len() > 1 {
-                body.push(b',');
-            }
-            serde_json::to_writer(&mut body, &element).map_err(ApiError::internal)?;
-            size::check(body.len())?;
-        }
-        let is_empty = body.len() == 1;
-        body.push(b']');
-        Ok(Self {
-            body: body.into(),
-            hash,
-            is_empty,
-        })
+        let mut list = Elements::default();
+        list.extend(elements, filter)?;
+        Ok(list.into())
     }
 }
 
@@ -168,6 +210,10 @@ impl Read {
     /// Disables caching, for a response that depends on more than the catalog.
     pub(crate) fn disable_caching(&mut self) {
         self.key = None;
+    }
+
+    pub(crate) fn cache_key(&self) -> Option<&str> {
+        self.key.as_deref()
     }
 
     /// Responds with the result of `find`, immediately or after a change. That result must depend

@@ -84,10 +84,15 @@ impl Near {
     /// Sorts the nearest nodes first. Nodes at an unknown distance come last, in their original
     /// order.
     pub(crate) fn sort<T>(&self, found: &mut [T], node: impl Fn(&T) -> &catalog::Node) {
+        self.sort_by_name(found, |element| &node(element).name);
+    }
+
+    /// Like [`Near::sort`], for elements that have only the name of their node.
+    pub(crate) fn sort_by_name<T>(&self, found: &mut [T], name: impl Fn(&T) -> &str) {
         if let Some(round_trips) = &self.0 {
             found.sort_by_key(|element| {
                 round_trips
-                    .get(&node(element).name)
+                    .get(name(element))
                     .copied()
                     .unwrap_or(Duration::MAX)
             });

@@ -73,7 +73,16 @@ macro_rules! either {
 }
 
 impl AnySocket {
-    pub(super) fn local_ip(&self) -> Option<IpAddr> {
+    /// The name of the socket at the other end.
+    pub fn client_name(&self) -> String {
+        match self {
+            Self::Real(socket) => socket.client_name().unwrap_or_default(),
+            #[cfg(feature = "testing")]
+            Self::Simulated(_) => String::new(),
+        }
+    }
+
+    pub fn local_ip(&self) -> Option<IpAddr> {
         match self {
             Self::Real(socket) => socket.local_ip(),
             #[cfg(feature = "testing")]

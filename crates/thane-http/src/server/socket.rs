@@ -88,6 +88,17 @@ macro_rules! either {
 }
 
 impl Socket {
+    pub(super) fn client_name(&self) -> io::Result<String> {
+        match self {
+            Self::Tcp(stream) => stream.peer_addr().map(super::tcp_client_name),
+            #[cfg(unix)]
+            Self::Unix(stream) => {
+                let address = socket2::SockRef::from(stream).peer_addr()?;
+                Ok(super::unix_client_name(address.as_abstract_namespace()))
+            }
+        }
+    }
+
     pub(super) fn local_ip(&self) -> Option<IpAddr> {
         match self {
             Self::Tcp(stream) => Some(stream.local_addr().ok()?.ip().to_canonical()),

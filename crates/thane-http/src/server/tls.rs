@@ -49,7 +49,8 @@ impl Tls {
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret));
-        let mut config = config.map_err(|error| cannot(certificate, &error))?;
+        let mut config = config
+            .map_err(|error| thane_services::unusable_pair(certificate, key, &error).to_string())?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self(Arc::new(RwLock::new(Loaded {
             acceptor: TlsAcceptor::from(Arc::new(config)),

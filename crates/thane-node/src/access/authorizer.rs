@@ -195,11 +195,17 @@ impl Authorizer {
             let grants = [
                 (Kind::Node, Grant::Read),
                 (Kind::Service, Grant::Read),
+                (Kind::Session, Grant::Read),
                 (Kind::Operator, Grant::Read),
                 (Kind::Agent, Grant::Write),
             ];
             let rules = grants.map(|(kind, grant)| Rule::new(kind, Scope::Prefix, "", grant));
-            (Identity::Host, Arc::new(rules.into_iter().collect()))
+            // The query of `thane reachability` has no payload, and runs no handler.
+            let ping = Rule::new(Kind::MemberQuery, Scope::Exact, "_serf_ping", Grant::Write);
+            (
+                Identity::Host,
+                Arc::new(rules.into_iter().chain([ping]).collect()),
+            )
         } else {
             return self.authenticate(secret, origin);
         };

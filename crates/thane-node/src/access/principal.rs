@@ -255,6 +255,14 @@ impl Principal {
         is_visible
     }
 
+    /// Records that something is hidden, for a response that reuses earlier results of
+    /// [`Principal::sees`].
+    pub fn note_hidden(&self) {
+        if let Some(this) = &self.client {
+            this.has_hidden.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Returns whether [`Principal::sees`] has hidden anything since the last call.
     pub fn take_hidden(&self) -> bool {
         self.client

@@ -103,7 +103,7 @@ impl Translation<'_> {
 
     fn voters(&mut self, is_server: bool) -> Result<(), InvalidInput> {
         let source = self.source;
-        self.set("http_kv", "order", &[]);
+        self.set("kv", "consistent", &[]);
         let name = source
             .text("node_name")?
             .map_or_else(host::name, str::to_owned);

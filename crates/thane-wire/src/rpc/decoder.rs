@@ -81,7 +81,7 @@ pub struct RequestDecoder {
     values: ValueDecoder,
     header: RequestHeader,
     body_due: bool,
-    wants_typed_errors: bool,
+    options: typed_errors::Options,
 }
 
 impl RequestDecoder {
@@ -119,7 +119,7 @@ impl RequestDecoder {
         };
         self.body_due = false;
         if self.header.command == Command::Handshake {
-            self.wants_typed_errors = typed_errors::is_requested(body);
+            self.options = typed_errors::Options::of(body);
         }
         Ok(Some((
             self.header.seq,
@@ -130,7 +130,12 @@ impl RequestDecoder {
     /// Whether the latest handshake asked for errors in the form of
     /// [`encode_typed_error`](super::encode_typed_error).
     pub fn wants_typed_errors(&self) -> bool {
-        self.wants_typed_errors
+        self.options.typed_errors
+    }
+
+    /// Whether the latest handshake asked for [the client's address](super::add_client_address).
+    pub fn wants_client_address(&self) -> bool {
+        self.options.client_address
     }
 
     /// The header of a request whose body has not arrived yet. An agent that will reject the
@@ -251,6 +256,12 @@ impl ResponseDecoder {
     /// handshake's.
     pub fn login_offer(&self) -> &super::LoginOffer {
         &self.class.login
+    }
+
+    /// The address from which the agent sees this client connect, if the response that has just been
+    /// returned was a handshake's, and reports it.
+    pub fn client_address(&self) -> Option<&str> {
+        self.class.client_address.as_deref()
     }
 
     /// The expected value after a header: the body of a response, a record, or nothing.

@@ -2,8 +2,9 @@
 //!
 //! A client opts in by adding `"TypedErrors": true` to its handshake, which Serf agents ignore. The
 //! header of each failed response then has the field `ErrorKind`, and `ErrorCode` if there is a
-//! code. A response from a stale replica has `StaleMs`. If ACLs are enforced, the response to the
-//! handshake has a [`LoginOffer`]. Other clients get Serf's header.
+//! code. A response from a stale replica has `StaleMs`. The response to the handshake has a
+//! [`LoginOffer`] if ACLs are enforced, and the client's address if the handshake also has
+//! `"ClientAddr": true`. Other clients get Serf's header.
 
 use std::time::Duration;
 
@@ -16,23 +17,35 @@ const KIND: &str = "ErrorKind";
 const CODE: &str = "ErrorCode";
 const STALE: &str = "StaleMs";
 const CHALLENGE: &str = "Challenge";
+const CLIENT_ADDRESS: &str = "ClientAddr";
 const HOST_TOKEN_FILE: &str = "HostTokenFile";
 /// The first byte of Serf's header, a map with two fields.
 const PLAIN_HEADER: u8 = 0x82;
+/// The bits of a header's first byte that count its fields.
+const SMALL_MAP_LENGTH: u8 = 0x0f;
 
 /// Appends a handshake that asks the agent to classify its errors.
 pub fn encode_typed_handshake(seq: u64, out: &mut Vec<u8>) {
+    encode_handshake(seq, &[OPTION], out);
+}
+
+/// Like [`encode_typed_handshake`], and also asks from which address the agent sees the client.
+pub fn encode_handshake_for_address(seq: u64, out: &mut Vec<u8>) {
+    encode_handshake(seq, &[CLIENT_ADDRESS, OPTION], out);
+}
+
+fn encode_handshake(seq: u64, options: &[&str], out: &mut Vec<u8>) {
     RequestHeader {
         command: Command::Handshake,
         seq,
     }
     .encode(out);
-    Writer::rpc(out)
-        .map(2)
-        .str(OPTION)
-        .bool(true)
-        .str("Version")
-        .int(VERSION.into());
+    let mut w = Writer::rpc(out);
+    w.map(options.len() + 1);
+    for option in options {
+        w.str(option).bool(true);
+    }
+    w.str("Version").int(VERSION.into());
 }
 
 /// Appends the header of a failed response, with the kind and the code of its error.
@@ -57,6 +70,20 @@ pub fn mark_stale(response: &mut Vec<u8>, age: Duration) {
             .uint(age.as_millis() as u64);
         response.splice(..1, start);
     }
+}
+
+/// Adds the address from which the agent sees a client connect to the encoded response to its
+/// handshake.
+pub fn add_client_address(response: &mut Vec<u8>, address: &str) {
+    let Some(fields) = response.first().map(|marker| marker & SMALL_MAP_LENGTH) else {
+        return;
+    };
+    let mut start = Vec::new();
+    Writer::rpc(&mut start)
+        .map(usize::from(fields) + 1)
+        .str(CLIENT_ADDRESS)
+        .str(address);
+    response.splice(..1, start);
 }
 
 /// The ways to authenticate without an ACL token.
@@ -84,14 +111,28 @@ impl LoginOffer {
     }
 }
 
-/// Whether the body of a handshake has the option. A malformed option counts as absent.
-pub(super) fn is_requested(handshake: &[u8]) -> bool {
-    let mut is_requested = false;
-    let read = fields!(Reader::new(handshake), "handshake", |r, key| {
-        "Version" => r.skip()?,
-        OPTION => is_requested = r.bool(key)?,
-    });
-    read.is_ok() && is_requested
+/// What a client asks for in its handshake, beyond Serf's protocol.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Options {
+    pub(super) typed_errors: bool,
+    pub(super) client_address: bool,
+}
+
+impl Options {
+    /// Reads the body of a handshake. If an option is malformed, all count as absent.
+    pub(super) fn of(handshake: &[u8]) -> Self {
+        let mut options = Self::default();
+        let read = fields!(Reader::new(handshake), "handshake", |r, key| {
+            "Version" => r.skip()?,
+            CLIENT_ADDRESS => options.client_address = r.bool(key)?,
+            OPTION => options.typed_errors = r.bool(key)?,
+        });
+        if read.is_ok() {
+            options
+        } else {
+            Self::default()
+        }
+    }
 }
 
 /// The classification in a response header.
@@ -101,6 +142,7 @@ pub(super) struct Class {
     code: Option<ErrorCode>,
     pub(super) stale_age: Option<Duration>,
     pub(super) login: LoginOffer,
+    pub(super) client_address: Option<String>,
 }
 
 impl Class {
@@ -118,6 +160,7 @@ impl Class {
             CODE => class.code = ErrorCode::from_name(r.str(key)?),
             STALE => class.stale_age = Some(Duration::from_millis(r.u64(key)?)),
             CHALLENGE => class.login.challenge = r.bytes(key)?.unwrap_or_default().to_vec(),
+            CLIENT_ADDRESS => class.client_address = Some(r.str(key)?.to_owned()),
             HOST_TOKEN_FILE => r.str(key)?.clone_into(&mut class.login.host_token_file),
         });
         if read.is_ok() { class } else { Self::default() }
@@ -155,14 +198,21 @@ mod tests {
         let mut typed = Vec::new();
         Request::Handshake { version: VERSION }.encode(1, &mut plain);
         encode_typed_handshake(1, &mut typed);
-        for (bytes, is_requested) in [(plain, false), (typed, true)] {
+        let mut addressed = Vec::new();
+        encode_handshake_for_address(1, &mut addressed);
+        for (bytes, wants_kinds, wants_address) in [
+            (plain, false, false),
+            (typed, true, false),
+            (addressed, true, true),
+        ] {
             let mut decoder = RequestDecoder::new();
             decoder.push(&bytes);
             assert_eq!(
                 decoder.next_request(),
                 Ok(Some((1, Request::Handshake { version: VERSION })))
             );
-            assert_eq!(decoder.wants_typed_errors(), is_requested);
+            assert_eq!(decoder.wants_typed_errors(), wants_kinds);
+            assert_eq!(decoder.wants_client_address(), wants_address);
         }
     }
 

@@ -16,12 +16,12 @@ fn definition(tag: &str) -> String {
 impl Agent {
     /// Registers a process with this tag, and returns its stream and its owner.
     fn attach(&self, tag: &str) -> (EventStream, String) {
-        let socket = self.send(
-            "PUT",
-            "/v1/thane/registrations",
-            "Accept: text/event-stream\r\n",
-            definition(tag),
-        );
+        self.attach_with(tag, "")
+    }
+
+    fn attach_with(&self, tag: &str, headers: &str) -> (EventStream, String) {
+        let headers = format!("Accept: text/event-stream\r\n{headers}");
+        let socket = self.send("PUT", "/v1/thane/registrations", &headers, definition(tag));
         let mut stream = EventStream {
             lines: BufReader::new(socket),
             id: String::new(),
@@ -70,6 +70,15 @@ fn the_newest_living_process_owns_an_id() {
     drop(a.attach("killed"));
     a.until_web_is("critical  killed");
     a.until_shown(&["history", "web"], "without deregistering");
+}
+
+#[test]
+fn the_close_of_a_proxys_connection_is_no_crash() {
+    let a = Agent::with_http(247, &[]);
+    drop(a.attach_with("proxied", "X-Thane-Client-Addr: 127.0.0.1:1\r\n"));
+    // This process takes over, and its crash returns the ID only to a process that still counts as alive.
+    drop(a.attach("direct"));
+    a.until_web_is("passing  proxied");
 }
 
 #[test]
@@ -299,6 +308,56 @@ fn gateways_wake_for_a_new_port_but_not_for_a_heartbeat() {
             .json(),
         json!([])
     );
+}
+
+#[test]
+fn a_watch_of_the_whole_catalog_sees_what_a_new_request_does() {
+    let a = Agent::with_http(248, &[]);
+    let mut rng = thane_sim::SimRng::new(1, "changes", 0);
+    let queries = [
+        "catalog/services?",
+        "catalog/services?filter=ServicePort==1&",
+        "health/state/any?",
+        "health/state/critical?",
+        "health/state/any?filter=Output==one&",
+    ];
+    for step in 0..120 {
+        let id = format!("s{}", rng.below(5));
+        let node = format!("ext{}", rng.below(2));
+        let name = ["web", "Web", "db"][rng.below(3)];
+        let tag = format!("v{}", rng.below(3));
+        let status = ["passing", "critical"][rng.below(2)];
+        let output = ["one", "two"][rng.below(2)];
+        let service = json!({"ID": id, "Service": name, "Port": rng.below(2), "Tags": [tag]});
+        let check =
+            json!({"CheckID": id, "Name": id, "ServiceID": id, "Status": status, "Output": output});
+        let (path, body) = match rng.below(8) {
+            0 => ("deregister", json!({"Node": node})),
+            1 | 2 => ("deregister", json!({"Node": node, "ServiceID": id})),
+            _ => (
+                "register",
+                json!({"Node": node, "Address": "10.0.0.1", "Service": service, "Check": check}),
+            ),
+        };
+        assert_eq!(
+            a.ask_with("PUT", &format!("/v1/catalog/{path}"), "", &body.to_string())
+                .status,
+            200
+        );
+
+        for query in queries {
+            // An outdated index returns immediately, and an unknown parameter makes a request new.
+            let get = |extra: &str| {
+                a.ask_with("GET", &format!("/v1/{query}{extra}"), "", "")
+                    .json()
+            };
+            wait_for(query, || {
+                let (watched, fresh) = (get("index=1"), get(&format!("step={step}")));
+                ensure!(watched == fresh, "step {step}: {watched} is not {fresh}");
+                Ok(())
+            });
+        }
+    }
 }
 
 #[test]

@@ -235,6 +235,16 @@ impl Index {
         self.changed.get(subject).copied().unwrap_or(self.forgotten)
     }
 
+    /// Returns the subjects that have changed after a time from [`Index::changed`], including those
+    /// that were removed. Returns `None` if some of those are no longer remembered.
+    pub fn changed_since(&self, time: u64) -> Option<impl Iterator<Item = &Subject>> {
+        let later = self
+            .changed
+            .iter()
+            .filter(move |(_, changed)| **changed > time);
+        (time >= self.forgotten).then(|| later.map(|(subject, _)| subject))
+    }
+
     /// Returns the last time that an output changed while its check did not. This does not count as
     /// a change of any subject, but it invalidates cached responses that contain outputs.
     pub fn outputs_changed(&self) -> u64 {

@@ -234,7 +234,11 @@ fn tls(parsed: &Parsed, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'st
                 })?;
             builder
                 .with_client_auth_cert(certificates(&chain)?, private)
-                .map_err(unusable)?
+                .map_err(|error| {
+                    let reason =
+                        thane_services::unusable_pair(chain.as_ref(), key.as_ref(), &error);
+                    Failure::new(format!("Cannot set up TLS: {reason}"))
+                })?
         }
         _ => {
             return Err(Failure::Usage(

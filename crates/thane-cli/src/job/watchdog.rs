@@ -1,5 +1,5 @@
 //! A helper process that stops the job if `thane lock` cannot, because it was killed or is
-//! suspended.
+//! suspended. It does the same for `thane services run`.
 //!
 //! The helper is this binary, reading a pipe whose other end only `thane lock` has. The pipe closes
 //! no matter how `thane lock` dies. Until then, it carries one line per lease renewal, with the
@@ -94,7 +94,7 @@ impl Watchdog {
 }
 
 /// Acts as the watchdog if this process was started as one, and returns whether it was.
-pub(super) fn run_if_requested() -> bool {
+pub(crate) fn run_if_requested() -> bool {
     let Some(Settings {
         parent,
         markers,
