@@ -131,7 +131,7 @@ const SERVICES: &[Command] = &[
     Command::new(services::list_flags, services::list),
     Command::new(services::maint_flags, services::maint),
     Command::new(services::register_flags, services::register),
-    Command::new(lock::service::flags, lock::service::run),
+    Command::new(services::run::flags, services::run::run),
     Command::new(services::show_flags, services::show),
     Command::new(validate::services_flags, validate::run_services),
 ];

@@ -22,6 +22,7 @@ mod keyring_file;
 mod listeners;
 mod operator_keys;
 mod own_files;
+mod preflight;
 mod renamed;
 pub mod seeds;
 mod serving;

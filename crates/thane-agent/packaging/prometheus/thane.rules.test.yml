@@ -396,7 +396,7 @@ tests:
           - exp_labels: { severity: warning, job: thane, instance: a }
             exp_annotations:
               summary: "a receives packets that it cannot decrypt."
-              description: "A peer uses a different gossip key. Compare the keys with 'thane keys -list'."
+              description: "A peer uses a different gossip key. Run 'thane doctor' to find it, and compare the keyring files on both hosts."
 
   - interval: 1m
     input_series:

@@ -266,7 +266,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} receives packets that it cannot decrypt."
-          description: "A peer uses a different gossip key. Compare the keys with 'thane keys -list'."
+          description: "A peer uses a different gossip key. Run 'thane doctor' to find it, and compare the keyring files on both hosts."
 
       - alert: ThaneGossipQueueOverflow
         expr: increase(thane_broadcasts_pruned_total[10m]) > 0

@@ -5,6 +5,7 @@ mod cells;
 mod commands;
 mod consul;
 mod every_entrance;
+mod host;
 mod key_spaces;
 mod prepared_queries;
 mod revocation;
@@ -250,7 +251,7 @@ fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps()
         "GET catalog/services -> 200 ={}\n GET thane/members -> 403",
     );
     assert!(
-        a.run("", "services")
+        a.run("", "acl list")
             .unwrap_err()
             .contains("Authentication required")
     );

@@ -2,10 +2,11 @@
 //! them, and none is missing.
 
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 
 use tempfile::{TempDir, tempdir};
 use thane_test_support::TempDirExt as _;
@@ -13,6 +14,7 @@ use thane_test_support::skip;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use crate::support::commands::try_command;
 use crate::support::{Agent, DEADLINE};
 
 /// Maximum exposure score from `systemd-analyze security`, in tenths. An unrestricted service
@@ -152,59 +154,158 @@ fn the_unit_gives_only_a_file_from_init_to_its_user() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
 }
 
-#[test]
-fn the_unit_reloads_only_a_valid_configuration() {
-    let directory = tempdir().unwrap();
-    let path = directory.path().to_str().unwrap();
-    let agent = Agent::spawn(&[&format!("-config-dir={path}")]);
-    agent.wait_for("Log data will now stream in");
-    let pid = agent.id().to_string();
-    let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline"))
-        .unwrap()
-        .replace('\0', " ");
-
+/// Runs the commands of one of the unit's settings until one fails, as systemd does. Paths below `/etc`
+/// and `/run` are moved into `root`.
+fn run_unit(setting: &str, root: &TempDir, main_pid: &str) -> Output {
     let unit = packaged("thane.service").replace("\\\n", " ");
-    let start = unit
+    let commands = unit
         .lines()
-        .find_map(|line| line.strip_prefix("ExecStart="))
-        .unwrap();
-    // systemd stops at the first command that fails.
-    let commands: Vec<_> = unit
-        .lines()
-        .filter_map(|line| line.strip_prefix("ExecReload="))
-        .collect();
-    let script = commands.join(" && ").replace("kill", "echo");
-    // The agent plays the packaged service, and then a service whose flags were changed.
-    for (expected_start, text, is_valid) in [
-        (arguments.trim_end(), "log_level = 'warn'", true),
-        (arguments.trim_end(), "log_level = 'loud'", false),
-        (
-            arguments.trim_end(),
-            "node_name = 'a'\nvoters = ['a']",
-            false,
-        ),
-        ("other", "node_name = 'a'\nvoters = ['a']", true),
-        ("other", "log_level =", false),
+        .filter_map(|line| line.strip_prefix(setting)?.strip_prefix('='));
+    let root = root.path().display();
+    let script = commands
+        .collect::<Vec<_>>()
+        .join(" && ")
+        .replace("kill", "echo")
+        .replace("/etc/", &format!("{root}/etc/"))
+        .replace("/run/", &format!("{root}/run/"))
+        .replace("/usr/bin/thane", env!("CARGO_BIN_EXE_thane"));
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", &script])
+        .env("MAINPID", main_pid)
+        .output()
+        .unwrap()
+}
+
+fn write_below(root: &TempDir, path: &str, text: &str) {
+    let path = root.path().join(path);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}
+
+#[test]
+fn a_new_installation_starts_only_once_it_is_configured() {
+    const MARKER: &str = "etc/thane.d/.installed";
+    const DROP_IN: &str = "etc/systemd/system/thane.service.d/override.conf";
+    let defaults = packaged("thane.toml");
+    for (file, text, starts) in [
+        ("etc/thane.d/thane.toml", &*defaults, false),
+        ("etc/thane.d/thane.toml~", "an editor's backup", false),
+        (DROP_IN, "MemoryHigh=1G", false),
+        ("etc/thane.d/thane.toml", "# Edited", true),
+        ("etc/thane.d/member.toml", "", true),
+        ("etc/thane.d/a b.json", "{}", true),
+        (DROP_IN, "ExecStart=\nExecStart=thane agent", true),
     ] {
-        directory.write("thane.toml", text);
-        let script = script
-            .replace(
-                "/usr/bin/thane $",
-                concat!(env!("CARGO_BIN_EXE_thane"), " $"),
-            )
-            .replace(start, expected_start)
-            .replace("/etc/thane.d", path);
-        let output = Command::new("sh")
-            .args(["-c", &script])
-            .env("MAINPID", &pid)
-            .output()
-            .unwrap();
-        let is_signaled = String::from_utf8_lossy(&output.stdout).contains("-HUP");
-        assert_eq!(
-            (output.status.success(), is_signaled),
-            (is_valid, is_valid),
-            "{text}: {output:?}"
+        let root = tempdir().unwrap();
+        write_below(&root, "etc/thane.d/thane.toml", &defaults);
+        assert!(
+            run_unit("ExecCondition", &root, "").status.success(),
+            "an earlier installation"
         );
+
+        write_below(&root, MARKER, &defaults);
+        write_below(&root, file, text);
+        assert_eq!(
+            run_unit("ExecCondition", &root, "").status.success(),
+            starts,
+            "{file}: {text}"
+        );
+    }
+}
+
+#[test]
+fn the_unit_restarts_the_agent_after_a_kill_but_not_after_a_leave() {
+    for is_killed in [true, false] {
+        let root = tempdir().unwrap();
+        write_below(&root, "run/thane/terminated", "left by the previous run");
+        let mut command = Agent::command(&[]);
+        command.env("NOTIFY_SOCKET", root.path().join("notify"));
+        command.env("RUNTIME_DIRECTORY", root.path().join("run/thane"));
+        let agent = Agent::run(command);
+        agent.wait_for("Log data will now stream in");
+        if is_killed {
+            agent.signal("TERM");
+        } else {
+            assert!(try_command(&agent, &["leave"]).0);
+        }
+        assert_eq!(agent.wait().0.code(), Some(0));
+
+        // A failure of this command makes systemd restart the service.
+        assert_eq!(run_unit("ExecStop", &root, "").status.success(), !is_killed);
+        assert!(
+            run_unit("ExecStop", &root, "7").status.success(),
+            "systemd's own stop"
+        );
+    }
+}
+
+#[test]
+fn a_reload_fails_if_the_next_start_would() {
+    let root = tempdir().unwrap();
+    let path = root.path().display();
+    write_below(&root, "etc/thane.d/thane.toml", "");
+    let data_dir = format!("-data-dir={path}/data");
+    let agent = Agent::start(&[
+        &format!("-config-dir={path}/etc/thane.d"),
+        &data_dir,
+        "-node=a",
+        "-services",
+    ]);
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let own_port = agent.address("RPC addr");
+
+    for (text, problem) in [
+        ("log_level = 'warn'".to_owned(), ""),
+        // A flag supplies the directory that a voter needs.
+        ("voters = ['a']".to_owned(), ""),
+        (format!("audit_log = '{path}/audit.log'"), ""),
+        (format!("metrics_addr = '{own_port}'"), ""),
+        ("log_level = 'loud'".to_owned(), "Invalid log level"),
+        (
+            format!("audit_log = '{path}/missing/audit.log'"),
+            "Invalid audit_log",
+        ),
+        (format!("snapshot_path = '{path}'"), "Invalid snapshot_path"),
+        (
+            format!("http_addr = 'unix://{path}/missing/http'"),
+            "Invalid http-addr",
+        ),
+        (
+            format!("metrics_addr = '{}'", taken.local_addr().unwrap()),
+            "address already in use",
+        ),
+        (
+            "dns_addr = '192.0.2.1:8600'".to_owned(),
+            "cannot listen on 192.0.2.1:8600",
+        ),
+    ] {
+        write_below(&root, "etc/thane.d/thane.toml", &text);
+        let output = run_unit("ExecReload", &root, &agent.id().to_string());
+        let by_unit = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert_eq!(
+            by_unit.contains("-HUP"),
+            problem.is_empty(),
+            "{text}: {by_unit}"
+        );
+
+        for (has_succeeded, output) in [
+            (output.status.success(), by_unit),
+            try_command(&agent, &["reload"]),
+        ] {
+            assert_eq!(has_succeeded, problem.is_empty(), "{text}: {output}");
+            assert!(output.contains(problem), "{text}: {output}");
+        }
+    }
+
+    // The main process may be a wrapper script, whose flags are unknown.
+    for (text, is_valid) in [
+        ("voters = ['a']\nnode_name = 'a'", true),
+        ("log_level =", false),
+    ] {
+        write_below(&root, "etc/thane.d/thane.toml", text);
+        let output = run_unit("ExecReload", &root, &std::process::id().to_string());
+        assert_eq!(output.status.success(), is_valid, "{text}: {output:?}");
     }
 }
 

@@ -51,6 +51,8 @@ for first in 1 2; do
         for next in 2 3; do
             run --install "$scratch/$next.deb"
             test -d "${file%/*}"
+            # Only a new installation waits to be configured.
+            if [ "$first" = 1 ]; then test ! -e "${file%/*}/.installed"; else grep "Version 2" "${file%/*}/.installed"; fi
             test "$(cat "$file" || echo deleted)" = "$before"
         done
         run --purge thane

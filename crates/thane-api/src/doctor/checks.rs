@@ -267,9 +267,10 @@ fn alone(own: &View) -> Option<Finding> {
     if others.is_empty() && own.recent.streams_undecryptable > 0 && own.recent.streams_dialed > 0 {
         let what =
             "cannot join the cluster, because the members it contacts use a different gossip key";
-        let remedy = "Run 'thane keys -list' on one of those members to find their key. Put it \
-                      first in this agent's keyring file, or pass it with -encrypt, and restart \
-                      the agent. If they do not use encryption, start the agent without a key.";
+        let remedy = "Find their key in the keyring file or the encrypt_key setting of one of those \
+                      members. Put it first in this agent's keyring file, or pass it with -encrypt, \
+                      and restart the agent. If they do not use encryption, start the agent without \
+                      a key.";
         return Some(Finding::error("alone", own.name(), what, remedy));
     }
     let (severity, what) = match own.members.len() {
@@ -396,7 +397,7 @@ fn keys(own: &View) -> Vec<Finding> {
     }
     let health = &own.diagnosis.health;
     if let Some(failure) = &health.keys_failure {
-        let remedy = "Run 'thane keys -list' to retry, and 'thane reachability' to find members \
+        let remedy = "Run 'thane doctor' again to retry, and 'thane reachability' to find members \
                       that do not respond.";
         findings.push(Finding::warning("keys-unknown", "keyring", failure, remedy));
         return findings;
@@ -424,7 +425,7 @@ fn keys(own: &View) -> Vec<Finding> {
     for (key, &count) in &own.diagnosis.keys {
         if count < answered {
             let what = format!("only {count} of {answered} members have this key");
-            let remedy = "Finish the key rotation: run 'thane keys -list' to see the full key, \
+            let remedy = "Finish the key rotation: as the administrator, run 'thane keys -list' to see the full key, \
                           then either 'thane keys -install KEY' to add it everywhere or 'thane \
                           keys -remove KEY' to remove it. Members without a common key cannot \
                           communicate.";

@@ -19,6 +19,7 @@ wire_form! {
         health: Health,
         settings: Settings,
         line: Line,
+        memory: Option<Memory>,
         /// Every counter since startup, by its metric name.
         total: Numbers,
         /// The increase of each counter in the last `window_seconds`, which is an entry too.
@@ -136,6 +137,10 @@ wire_form! {
         topics_full: Numbers,
         /// The number of requests of each client that were recently delayed or refused.
         held_clients: Numbers,
+        /// The lock for which the most clients of this agent wait, and their number.
+        lock_waiters: Numbers,
+        /// By upstream DNS server: 0 if it has stopped responding, and otherwise 1.
+        recursors: Numbers,
         /// The cause of the longest recent step, and its milliseconds, if it was too long.
         long_steps: Numbers,
         /// Topics that lost their name to another topic, and that name.
@@ -195,6 +200,12 @@ wire_form! {
         is_slow: bool,
         /// The delay that the traffic of other programs has recently caused.
         foreign_queue_ms: Option<u64>,
+    }
+
+    /// The limit on the agent's memory that is closest to being reached.
+    struct Memory as Section {
+        used_bytes: u64,
+        limit_bytes: u64,
     }
 
     /// The last unusable packet.

@@ -116,8 +116,8 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
             "valid tokens name policies that do not exist: {}",
             some_of(&missing)
         );
-        let remedy =
-            "Find the tokens with 'thane acl list'. Set the policies, or revoke the tokens.";
+        let remedy = "As the administrator, set the policies, or revoke the tokens that 'thane acl list' \
+             shows with them.";
         add(Severity::Note, "policy-missing", what, remedy);
     }
     if !view.diagnosis.tokens_expiring.is_empty() {

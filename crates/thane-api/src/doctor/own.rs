@@ -53,9 +53,9 @@ const WATCHED: &[Watched] = &[
         severity: Severity::Error,
         kind: "undecryptable",
         what: "packets were unencrypted or could not be decrypted with this agent's keys",
-        remedy: "The sender uses a different gossip key, or none. Compare 'thane keys -list' with \
-                 the sender's keyring file. If it was down during a key rotation, add the new key \
-                 to that file.",
+        remedy: "The sender uses a different gossip key, or none. Compare this agent's keyring file \
+                 or encrypt_key with the sender's. If the sender was down during a key rotation, add \
+                 the new key to its keyring file.",
     },
     Watched {
         counter: |count| count.streams_undecryptable,
@@ -247,8 +247,9 @@ const WATCHED: &[Watched] = &[
         severity: Severity::Warning,
         kind: "rpc-clients-refused",
         what: "RPC connections were rejected because too many were open",
-        remedy: "Each running 'thane lock' or 'thane services run' is one client. Run fewer on this \
-                 agent, or use the HTTP API.",
+        remedy: "Each running 'thane lock' or 'thane services run' has one or two connections. Run \
+                 fewer on this agent, use the HTTP API, or raise the open file limit to 36000 \
+                 (ulimit -Hn, LimitNOFILE).",
     },
     Watched {
         counter: |count| count.io_packets_unsent,
@@ -310,6 +311,8 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings.extend(super::pressure::slow_line(view));
     findings.extend(super::pressure::foreign_queue(view));
     findings.extend(super::pressure::full_budget(view));
+    findings.extend(super::pressure::memory(view));
+    findings.extend(super::pressure::waiting_jobs(view));
     findings.extend(super::pressure::overload(view));
     findings.extend(super::pressure::long_step(view));
     findings.extend(store(view));
@@ -391,11 +394,12 @@ fn restart(view: &View) -> Option<Finding> {
         return None;
     }
     let what = format!(
-        "started {} ago, after other members had marked its previous run as gone",
+        "started {} ago, after other members had marked its previous run as gone or given up on a \
+         slow first join",
         span(view.uptime())
     );
-    let remedy = "No action is needed if the restart was intended. Otherwise, check the previous \
-                  run's log to see why it stopped.";
+    let remedy = "This is normal after a restart, or after a first join on a slow line. If the agent \
+                  was not meant to restart, check the previous run's log to see why it stopped.";
     Some(Finding::note("restarted", view.name(), what, remedy))
 }
 
@@ -489,8 +493,8 @@ fn handlers(view: &View) -> impl Iterator<Item = Finding> {
         } else {
             (
                 Severity::Warning,
-                "Test the handler by running it as the agent's user. Run 'thane monitor \
-                -log-level=debug' to see its full output at the next event.",
+                "Test the handler by running it as the agent's user. With log_level = \"debug\", the \
+                 agent's log has its full output at the next event.",
             )
         };
         Finding::new(
@@ -575,7 +579,7 @@ fn set_aside(view: &View) -> Option<Finding> {
     );
     let remedy = format!(
         "A member returned with old values, and Thane 0.1.1 had not recorded whether they were \
-         deleted. Review them with 'thane kv -store export {SET_ASIDE_PREFIX}', but do not import \
+         deleted. With a token that may write keys, review them with 'thane kv -store export {SET_ASIDE_PREFIX}', but do not import \
          them over the live keys: a set or map has only the missing elements or fields, and a \
          counter's amount may already be in the live counter. Write back what you need, and then \
          run 'thane kv -store delete -recurse {SET_ASIDE_PREFIX}'."
@@ -594,7 +598,7 @@ fn topics(view: &View) -> Vec<Finding> {
                 format!("topic {topic}"),
                 format!("has differed from other members' copies for {since}, with no new messages"),
                 "One side is rejecting the other's messages. Check the agents' logs for rejected \
-                 messages, and compare 'thane topics keys' and 'thane keys -list' on both sides.",
+                 messages, and compare 'thane topics keys' and the gossip keys on both sides.",
             )
         })
     });
@@ -643,7 +647,7 @@ fn topics(view: &View) -> Vec<Finding> {
                  separately from the cluster's, or before a backup was restored"
             ),
             format!(
-                "Read them before they expire, with 'thane subscribe {topic} -from=oldest \
+                "With a token for the topic, read them before they expire, with 'thane subscribe {topic} -from=oldest \
                  -until-now'. After a restore, {was} may have them already, so compare the two, \
                  and republish any that other members still need. Then run 'thane topics delete \
                  {topic}' to delete them from this agent."

@@ -7,8 +7,12 @@ use thane_term::format::span;
 use super::finding::{Finding, Severity};
 use super::view::View;
 
-/// The probe interval by which the `wan` profile is recognized.
-const WAN_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of waiters on one agent from which a lock is reported. A pool of workers has fewer, and
+/// a job that starts every minute gets there within an hour.
+const WAITERS_MIN: u64 = 50;
+/// The share of a memory limit, in percent, from which it is reported. A burst of writes or a
+/// backup can take the rest.
+const MEMORY_PERCENT_MIN: u64 = 85;
 
 pub(super) fn members_behind(view: &View) -> impl Iterator<Item = Finding> {
     let diagnosis = &view.diagnosis;
@@ -44,7 +48,8 @@ pub(super) fn foreign_queue(view: &View) -> Option<Finding> {
         "has a line on which other programs' traffic has delayed packets by {}",
         span(queue)
     );
-    let (severity, remedy) = if probe_interval < WAN_PROBE_INTERVAL {
+    let wan = thane::Config::wan("", ([0; 4], 0).into());
+    let (severity, remedy) = if probe_interval < wan.probe_interval {
         let remedy = "Healthy members can be declared failed during such delays. Set profile = \
                       \"wan\" on every member, or shorten the line's queue on its router, for \
                       example with fq_codel.";
@@ -81,6 +86,36 @@ pub(super) fn full_budget(view: &View) -> Option<Finding> {
         what,
         remedy,
     ))
+}
+
+pub(super) fn memory(view: &View) -> Option<Finding> {
+    let memory = view.diagnosis.memory.as_ref()?;
+    if memory.used_bytes < memory.limit_bytes / 100 * MEMORY_PERCENT_MIN {
+        return None;
+    }
+    let what = format!(
+        "is near a memory limit: {} of {} MiB are in use",
+        memory.used_bytes >> 20,
+        memory.limit_bytes >> 20
+    );
+    let remedy = "At the limit, the kernel throttles or kills the agent. Raise MemoryHigh, MemoryMax or \
+                  the container's limit, or lower topic_memory. Handlers and checks count toward the \
+                  limit too.";
+    Some(Finding::warning(
+        "memory-nearly-full",
+        view.name(),
+        what,
+        remedy,
+    ))
+}
+
+pub(super) fn waiting_jobs(view: &View) -> Option<Finding> {
+    let mut queues = view.diagnosis.lock_waiters.iter();
+    let (lock, count) = queues.find(|(_, count)| **count >= WAITERS_MIN)?;
+    let what = format!("has {count} clients that are waiting for the lock '{lock}'");
+    let remedy = "The holder may be stuck. Run 'thane voters status' to find it. Give periodic jobs \
+                  -try or -wait, so that they do not pile up until the agent turns clients away.";
+    Some(Finding::warning("lock-waiters", view.name(), what, remedy))
 }
 
 pub(super) fn overload(view: &View) -> Option<Finding> {

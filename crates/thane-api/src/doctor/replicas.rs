@@ -88,8 +88,8 @@ const REPLICAS: [Replica; 6] = [
                 unit: Unit::Bytes,
                 kind: "consistent-full",
                 remedy: "At the limit, the voters reject writes other than locks and small \
-                         records. Find unused keys with 'thane kv -consistent list' and delete \
-                         them, or run 'thane voters resize'.",
+                         records. With the administrator's token, delete unused keys ('thane kv \
+                         -consistent list'), or run 'thane voters resize'.",
             },
             Capacity {
                 unit: Unit::Sessions,
@@ -107,8 +107,8 @@ const REPLICAS: [Replica; 6] = [
         loading: "kv-loading",
         reconnect: RECONNECT_MEMBERS,
         capacities: &store_capacities(
-            "At the limit, the store rejects writes. Find unused keys with 'thane kv -store list', \
-             and delete them.",
+            "At the limit, the store rejects writes. With the administrator's token, delete unused \
+             keys ('thane kv -store list').",
         ),
     },
     Replica {
@@ -118,8 +118,8 @@ const REPLICAS: [Replica; 6] = [
         loading: "kv-loading",
         reconnect: RECONNECT_MEMBERS,
         capacities: &store_capacities(
-            "At the limit, the shared store rejects writes. Find unused keys with 'thane kv \
-             -shared list', and delete them.",
+            "At the limit, the shared store rejects writes. With the administrator's token, delete \
+             unused keys ('thane kv -shared list').",
         ),
     },
     Replica {

@@ -55,7 +55,36 @@ pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
                       accepted_payload_size.";
         Finding::warning("dns-truncated", view.name(), what, remedy)
     });
-    failing.chain(lost).chain(truncated)
+    failing
+        .chain(lost)
+        .chain(truncated)
+        .chain(silent_recursors(view))
+}
+
+fn silent_recursors(view: &View) -> Option<Finding> {
+    let recursors = &view.diagnosis.recursors;
+    let silent = recursors.iter().filter(|(_, responds)| **responds == 0);
+    let silent: Vec<_> = silent.map(|(server, _)| server.as_str()).collect();
+    if silent.is_empty() {
+        return None;
+    }
+    let (severity, effect) = if silent.len() < recursors.len() {
+        (Severity::Warning, "Lookups use another server meanwhile.")
+    } else {
+        (Severity::Error, "Lookups in other domains fail.")
+    };
+    let what = format!(
+        "gets no response from the upstream DNS server {}",
+        silent.join(", ")
+    );
+    let remedy = format!("{effect} Repair the server, or replace it in recursors.");
+    Some(Finding::new(
+        severity,
+        "recursor-silent",
+        view.name(),
+        what,
+        remedy,
+    ))
 }
 
 /// Reports a service that has instances with failing checks.

@@ -104,6 +104,35 @@ fn a_queue_on_the_line_is_a_warning_unless_the_profile_allows_for_it() {
 }
 
 #[test]
+fn waiting_jobs_a_nearly_reached_memory_limit_and_silent_recursors_are_reported() {
+    check(&[("lock_waiters", "sync", "3")], &[]);
+    check(
+        &[("lock_waiters", "sync", "300")],
+        &[("lock-waiters", Severity::Warning)],
+    );
+
+    let memory = |used| {
+        [
+            ("memory", "used_bytes", used),
+            ("memory", "limit_bytes", "1000"),
+        ]
+    };
+    check(&memory("800"), &[]);
+    check(&memory("900"), &[("memory-nearly-full", Severity::Warning)]);
+
+    let recursors = |first, second| [("recursors", "a", first), ("recursors", "b", second)];
+    check(&recursors("1", "1"), &[]);
+    check(
+        &recursors("0", "1"),
+        &[("recursor-silent", Severity::Warning)],
+    );
+    check(
+        &recursors("0", "0"),
+        &[("recursor-silent", Severity::Error)],
+    );
+}
+
+#[test]
 fn overload_and_long_steps_are_reported() {
     check(
         &[("held_clients", "10.0.0.7", "12")],

@@ -1,5 +1,6 @@
 //! The settings of access control, and how a start and a reload apply them.
 
+use std::io;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +18,8 @@ use super::config::keys::{
     OPERATOR_RECORDS,
 };
 use crate::audit_log::AuditLog;
-use crate::base64_key;
 use crate::operations::agent::HostToken;
+use crate::{base64_key, systemd};
 
 /// Maximum time to open the audit log, and to write its last lines at exit.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -117,15 +118,34 @@ impl AccessSettings {
 }
 
 /// Writes a new host token to the data directory, for the RPC server at this address.
+///
+/// The operator needs the token most when that disk is full. The previous run's token then stays
+/// valid, or the new one goes to the service's runtime directory, which is in memory.
 pub(super) async fn issue_host_token(data_dir: &Path, rpc_addr: &str) -> anyhow::Result<HostToken> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(|error| anyhow!("{error}"))?;
     let secret = thane::identity::format_key(&bytes);
     let path = path::absolute(data_dir.join(host_token::FILE))?;
+    let rpc_addr = rpc_addr.to_owned();
+    let (secret, path) = spawn_blocking(move || save_host_token(secret, path, &rpc_addr)).await??;
     let file = path.display().to_string();
-    let text = host_token::render(rpc_addr, &secret);
-    spawn_blocking(move || thane::files::replace(&path, text.as_bytes())).await??;
     Ok(HostToken { secret, file })
+}
+
+/// Returns the secret that is in effect, and the file that has it.
+fn save_host_token(secret: String, path: PathBuf, rpc_addr: &str) -> io::Result<(String, PathBuf)> {
+    let text = host_token::render(rpc_addr, &secret);
+    let Err(error) = thane::files::replace(&path, text.as_bytes()) else {
+        return Ok((secret, path));
+    };
+    if let Some(previous) = host_token::read_own(&path, rpc_addr) {
+        return Ok((previous, path));
+    }
+    let path = systemd::runtime_directory()
+        .ok_or(error)?
+        .join(host_token::FILE);
+    thane::files::replace(&path, text.as_bytes())?;
+    Ok((secret, path))
 }
 
 /// The access control of a running agent.
@@ -173,17 +193,18 @@ impl AccessControl {
         })
     }
 
-    /// Applies new settings and reopens the audit log. Returns a message for each setting that
+    /// Applies new settings and reopens the audit log. Adds a message for each setting that
     /// keeps its old value.
     pub(super) async fn reload(
         &mut self,
         settings: &AccessSettings,
         root_token: Option<&str>,
-    ) -> Vec<String> {
-        let mut warnings = Vec::new();
+        warnings: &mut Vec<String>,
+        errors: &mut Vec<String>,
+    ) {
         match settings.open_audit_log().await {
             Ok(audit_log) => self.audit_log = audit_log,
-            Err(reason) => warnings.push(format!("{reason}. The audit log is unchanged")),
+            Err(reason) => errors.push(format!("{reason}. The audit log is unchanged")),
         }
         // The listeners were allowed to start only because a token protects them. Keep the old
         // token, so that a missing configuration file cannot open them to everyone.
@@ -197,7 +218,6 @@ impl AccessControl {
         let root_token = root_token.or(current.root_token.as_deref());
         self.authorizer
             .reconfigure(settings.for_authorizer(root_token, self.audit_log.clone()));
-        warnings
     }
 
     /// Writes the last lines of the audit log.

@@ -196,7 +196,7 @@ pub(super) async fn start(
         }
     }
     let mut clients = JoinSet::new();
-    clients.spawn(server.run(backend));
+    clients.spawn(server.run(backend, files.for_rpc()));
     console.output(&format!("{} running!", agent_title()));
     banner::show(console, &rows(settings, &agent, shown_rpc_addr));
     notify_service_manager();

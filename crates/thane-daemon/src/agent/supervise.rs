@@ -24,7 +24,7 @@ use super::joining::{join, stay_joined};
 use super::settings::Settings;
 use super::signals::{self, Caught, Held, Signals};
 use super::start::{Running, discover, start};
-use super::{config, operator_keys, serving, validation};
+use super::{config, operator_keys, preflight, serving, validation};
 use crate::handlers::{HandlerSpec, reap_orphans};
 use crate::logging::{Console, Log, LogLevel, SyslogSink};
 use crate::metrics::Metrics;
@@ -83,6 +83,7 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
         );
     }
     if systemd::is_supervising() {
+        systemd::forget_termination();
         for directory in settings
             .written_directories()
             .into_iter()
@@ -354,6 +355,9 @@ impl<'a> Supervisor<'a> {
             return Some(self.quit().await);
         }
         self.console.output(&format!("Caught signal: {caught}"));
+        if caught == Caught::Terminated {
+            systemd::record_termination();
+        }
         if caught != Caught::Hangup {
             self.running.agent.node.hand_over_leadership().await;
         }
@@ -443,12 +447,15 @@ impl<'a> Supervisor<'a> {
             Ok(level) => self.log.set_level(level),
             Err(unknown) => errors.push(unknown.to_string()),
         }
-        warnings.extend(
-            self.running
-                .access
-                .reload(&new.access, new.rpc_auth.as_deref())
-                .await,
-        );
+        let access = &mut self.running.access;
+        access
+            .reload(
+                &new.access,
+                new.rpc_auth.as_deref(),
+                &mut warnings,
+                &mut errors,
+            )
+            .await;
         self.replace_handlers(&new);
         errors.extend(
             self.replace_tags(&new)
@@ -462,10 +469,13 @@ impl<'a> Supervisor<'a> {
                 .await,
         );
         later.extend(new.identity.reload(&self.running.agent.node).await);
-        let fatal = validation::restart_errors(&new).into_iter();
+        let fatal = self.restart_errors(&new).await.into_iter();
         errors.extend(fatal.map(|reason| format!("A restart would fail: {reason}")));
-        for message in warnings.iter().chain(&errors) {
-            self.console.output(message);
+        for message in &warnings {
+            self.console.report(LogLevel::Warn, message);
+        }
+        for message in &errors {
+            self.console.report(LogLevel::Err, message);
         }
         let certificate = self.replace_certificate(&new).await;
         later.extend(certificate.iter().flatten());
@@ -484,6 +494,19 @@ impl<'a> Supervisor<'a> {
             warnings,
             restart_required: later.into_iter().map(str::to_owned).collect(),
         })
+    }
+
+    /// Returns the reasons why the next start would fail with these settings.
+    async fn restart_errors(&self, new: &Settings) -> Vec<String> {
+        let mut errors = validation::restart_errors(new);
+        if !errors.is_empty() || self.running.agent.node.host().is_simulated() {
+            return errors;
+        }
+        match timeout(RELOAD_LIMIT, preflight::check(new, std::process::id())).await {
+            Ok(found) => errors.extend(found),
+            Err(_elapsed) => errors.push("its disk or its DNS server is not responding".to_owned()),
+        }
+        errors
     }
 
     /// Reads the certificate and its key again. Returns the setting's name if the change requires a

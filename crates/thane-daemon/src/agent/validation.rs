@@ -2,6 +2,7 @@
 //! real startup.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{env, fs};
 
 use thane::Key;
 use thane_api::exposure::Exposure;
@@ -13,7 +14,7 @@ use thane_term::{host, hostport, unix_socket};
 use super::listeners::{Reach, host_and_port};
 use super::settings::{Settings, flags};
 use super::start::{check_conflicts, checked_protocol};
-use super::{address, config, keyring_file, operator_keys};
+use super::{address, config, keyring_file, operator_keys, preflight};
 use crate::logging::{LogLevel, SyslogSink};
 use crate::operations::agent::{PROTOCOL_MAX, check_tags};
 
@@ -54,6 +55,38 @@ pub fn validate(paths: &[String], scope: Scope) -> Findings {
         .collect();
     let parsed = flags().parse(&arguments).map_err(Into::into);
     examine(parsed.and_then(|parsed| Settings::read(&parsed)), scope)
+}
+
+/// Checks the configuration with which a running agent would start again: its flags, and the files
+/// that they name. Also tests that this process could write the agent's files and listen on its
+/// addresses. Returns `None` if the process is not an agent, or is hidden.
+///
+/// This changes the working directory to the agent's.
+pub fn validate_restart(process: u32) -> Option<Findings> {
+    let line = fs::read(format!("/proc/{process}/cmdline")).ok()?;
+    let line = String::from_utf8_lossy(line.strip_suffix(b"\0")?);
+    let arguments: Vec<_> = line.split('\0').map(str::to_owned).collect();
+    let [_program, command, arguments @ ..] = &arguments[..] else {
+        return None;
+    };
+    let parsed = flags()
+        .parse(arguments)
+        .ok()
+        .filter(|_| command == "agent")?;
+    // In a unit, the directory is the same already, so a failure changes nothing.
+    _ = fs::read_link(format!("/proc/{process}/cwd")).and_then(env::set_current_dir);
+
+    let settings = Settings::read(&parsed);
+    let readable = settings.as_ref().ok().cloned();
+    let mut findings = examine(settings, Scope::Whole);
+    if let Some(settings) = readable.filter(|_| findings.errors.is_empty()) {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .ok()?;
+        findings.errors = runtime.block_on(preflight::check(&settings, process));
+    }
+    Some(findings)
 }
 
 /// Like [`validate`], but for a whole configuration that has not been written yet. Each file is
@@ -99,22 +132,11 @@ fn examine(settings: anyhow::Result<Settings>, scope: Scope) -> Findings {
             "Invalid tags: {reason}; shorten or remove some of them"
         ));
     }
-    let incomplete = omissions(&settings).into_iter();
+    let lost = settings.config.lost_protections().into_iter();
+    let lost = lost.map(|lost| format!("{lost}. {}", Exposure::CONSUL_REMEDY));
     if scope == Scope::Whole {
-        errors.extend(incomplete.map(|omission| format!("Error: {omission}")));
-        errors.extend(message(check_conflicts(&settings)));
-        errors.extend(message(
-            settings
-                .identity
-                .ensure_not_a_voters_name(&node_name(&settings), &settings),
-        ));
-        errors.extend(
-            settings
-                .identity
-                .check(&node_name(&settings))
-                .err()
-                .map(|it| format!("Error: {it}")),
-        );
+        errors.extend(start_errors(&settings));
+        errors.extend(lost.map(|lost| format!("Error: {lost}")));
         settings
             .identity
             .check_signer(&settings.operator_keys, &mut warnings, &mut errors);
@@ -124,26 +146,8 @@ fn examine(settings: anyhow::Result<Settings>, scope: Scope) -> Findings {
                 &settings.operator_keys,
             ));
         }
-        errors.extend(
-            settings
-                .tags_file
-                .as_ref()
-                .and_then(|file| message(file.load())),
-        );
-        let data_dir = settings
-            .data_dir
-            .as_deref()
-            .filter(|path| path.exists() && !path.is_dir());
-        errors.extend(
-            data_dir.map(|path| format!("Invalid data_dir: {} is not a directory", path.display())),
-        );
-        errors.extend(
-            settings
-                .keyring_file
-                .as_deref()
-                .and_then(|file| message(keyring_file::count(file))),
-        );
     } else {
+        let incomplete = omissions(&settings).into_iter().chain(lost);
         warnings.extend(incomplete.map(|omission| format!("Warning: {omission}")));
         if settings.definitions.services.is_empty() && settings.definitions.checks.is_empty() {
             warnings.push("Warning: these files define no service and no check".to_owned());
@@ -155,6 +159,37 @@ fn examine(settings: anyhow::Result<Settings>, scope: Scope) -> Findings {
             .map(ToString::to_string),
     );
     Findings { warnings, errors }
+}
+
+/// Checks that the settings are complete and consistent, and that the files that a start reads are
+/// valid.
+pub(super) fn start_errors(settings: &Settings) -> Vec<String> {
+    let name = node_name(settings);
+    let omissions = omissions(settings).into_iter();
+    let mut errors: Vec<_> = omissions
+        .map(|omission| format!("Error: {omission}"))
+        .collect();
+    errors.extend(message(check_conflicts(settings)));
+    errors.extend(message(
+        settings.identity.ensure_not_a_voters_name(&name, settings),
+    ));
+    errors.extend(message(settings.identity.check(&name)).map(|it| format!("Error: {it}")));
+    errors.extend(
+        settings
+            .tags_file
+            .as_ref()
+            .and_then(|file| message(file.load())),
+    );
+    let data_dir = settings
+        .data_dir
+        .as_deref()
+        .filter(|path| path.exists() && !path.is_dir());
+    errors.extend(
+        data_dir.map(|path| format!("Invalid data_dir: {} is not a directory", path.display())),
+    );
+    let keyring = settings.keyring_file.as_deref();
+    errors.extend(keyring.and_then(|file| message(keyring_file::count(file))));
+    errors
 }
 
 fn message<T>(result: Result<T, impl ToString>) -> Option<String> {
@@ -292,8 +327,6 @@ fn omissions(settings: &Settings) -> Vec<String> {
              -data-dir; these files do not set data_dir"
         ));
     }
-    let lost = settings.config.lost_protections().into_iter();
-    omissions.extend(lost.map(|lost| format!("{lost}. {}", Exposure::CONSUL_REMEDY)));
     omissions
 }
 
@@ -322,7 +355,7 @@ mod tests {
     fn errors(files: &[(&str, &str)]) -> Vec<String> {
         let directory = tempdir().unwrap();
         for (name, text) in files {
-            std::fs::write(directory.path().join(name), text).unwrap();
+            fs::write(directory.path().join(name), text).unwrap();
         }
         let path = directory.path().join("").display().to_string();
         validate(std::slice::from_ref(&path), Scope::Definitions)
@@ -449,7 +482,7 @@ mod tests {
                 false,
             ),
         ] {
-            std::fs::write(&file, text).unwrap();
+            fs::write(&file, text).unwrap();
             let Findings { warnings, errors } =
                 validate(&[file.display().to_string()], Scope::Definitions);
             let warns = warnings
@@ -470,12 +503,12 @@ mod tests {
         let directory = tempdir().unwrap();
         let file = directory.path().join("a.toml");
         let other = directory.path().join("other");
-        std::fs::write(&other, "text").unwrap();
+        fs::write(&other, "text").unwrap();
         for (key, expected) in [
             ("tags_file", "Failed to decode tags file"),
             ("data_dir", "is not a directory"),
         ] {
-            std::fs::write(&file, format!("{key} = \"{}\"", other.display())).unwrap();
+            fs::write(&file, format!("{key} = \"{}\"", other.display())).unwrap();
             let Findings { errors, .. } = validate(&[file.display().to_string()], Scope::Whole);
             assert!(
                 matches!(&errors[..], [error] if error.contains(expected)),

@@ -41,6 +41,8 @@ struct Lines {
     /// Lines dropped since the writer last reported a loss.
     dropped: AtomicU64,
     is_json: AtomicBool,
+    /// Whether each line starts with its priority, which journald reads and removes.
+    is_for_journal: bool,
 }
 
 impl Lines {
@@ -63,6 +65,7 @@ fn json(time: Timestamp, level: LogLevel, component: &str, message: &str) -> Str
 enum Job {
     Line {
         prefix: &'static str,
+        level: LogLevel,
         text: Arc<str>,
     },
     Flush {
@@ -76,7 +79,7 @@ impl Console {
     /// # Errors
     /// If the thread cannot be started.
     pub(crate) fn stdout() -> io::Result<Self> {
-        Self::start(io::stdout())
+        Self::start_for(io::stdout(), thane_term::systemd::is_stdout_journal())
     }
 
     /// Creates a console that discards its lines, and needs no thread.
@@ -89,9 +92,17 @@ impl Console {
     }
 
     /// Creates a console that writes to `out`.
-    pub(super) fn start(mut out: impl Write + Send + 'static) -> io::Result<Self> {
+    #[cfg(test)]
+    pub(super) fn start(out: impl Write + Send + 'static) -> io::Result<Self> {
+        Self::start_for(out, false)
+    }
+
+    fn start_for(mut out: impl Write + Send + 'static, is_for_journal: bool) -> io::Result<Self> {
         let (queue, jobs) = channel();
-        let lines = Arc::new(Lines::default());
+        let lines = Arc::new(Lines {
+            is_for_journal,
+            ..Lines::default()
+        });
         let counts = Arc::clone(&lines);
         thread::Builder::new()
             .name("stdout".to_owned())
@@ -105,7 +116,7 @@ impl Console {
         self.report(LogLevel::Info, text);
     }
 
-    /// Like [`Self::output`], with a level for JSON.
+    /// Like [`Self::output`], with a level for JSON and the journal.
     pub(crate) fn report(&self, level: LogLevel, text: &str) {
         self.print("==> ", level, text);
     }
@@ -128,31 +139,45 @@ impl Console {
     /// Prints an indented log line.
     pub(super) fn log_line(&self, line: &Line) {
         if !self.lines.is_json() {
-            return self.send("    ", Arc::clone(&line.text));
+            return self.send("    ", line.level, Arc::clone(&line.text));
         }
         let (component, message) = line.parts().unwrap_or(("agent", &line.text));
-        self.send("", json(line.time, line.level, component, message).into());
+        self.send(
+            "",
+            line.level,
+            json(line.time, line.level, component, message).into(),
+        );
     }
 
     fn print(&self, prefix: &'static str, level: LogLevel, text: &str) {
         if !self.lines.is_json() {
-            self.send(prefix, text.into());
+            self.send(prefix, level, text.into());
         } else if !text.is_empty() {
             self.send(
                 "",
+                level,
                 json(Timestamp::now(), level, "agent", text.trim()).into(),
             );
         }
     }
 
-    fn send(&self, prefix: &'static str, text: Arc<str>) {
+    fn send(&self, prefix: &'static str, level: LogLevel, text: Arc<str>) {
         let one_more = |queued: usize| (queued < QUEUE_LINES_MAX).then_some(queued + 1);
         let fits = self
             .lines
             .queued
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more)
             .is_ok();
-        if !fits || self.queue.send(Job::Line { prefix, text }).is_err() {
+        if !fits
+            || self
+                .queue
+                .send(Job::Line {
+                    prefix,
+                    level,
+                    text,
+                })
+                .is_err()
+        {
             self.lines.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -172,12 +197,19 @@ fn run(jobs: &Receiver<Job>, lines: &Lines, out: &mut impl Write) {
     let mut has_reader = true;
     while let Ok(job) = jobs.recv() {
         match job {
-            Job::Line { prefix, text } => {
+            Job::Line {
+                prefix,
+                level,
+                text,
+            } => {
                 lines.queued.fetch_sub(1, Ordering::Relaxed);
                 buffer.clear();
                 // Only the first line of a multi-line message gets the prefix, as in Serf.
                 for part in [prefix, &text, "\n"] {
                     buffer.extend_from_slice(part.as_bytes());
+                }
+                if lines.is_for_journal {
+                    buffer = with_priority(&buffer, level);
                 }
                 let lost = lines.dropped.swap(0, Ordering::Relaxed);
                 if lost > 0 {
@@ -197,6 +229,21 @@ fn run(jobs: &Receiver<Job>, lines: &Lines, out: &mut impl Write) {
             Job::Flush { done } => _ = done.send(()),
         }
     }
+}
+
+/// Starts each line with the level's syslog priority, as `sd-daemon(3)` describes.
+fn with_priority(lines: &[u8], level: LogLevel) -> Vec<u8> {
+    let priority: &[u8] = match level {
+        LogLevel::Err => b"<3>",
+        LogLevel::Warn => b"<4>",
+        LogLevel::Info => b"<6>",
+        LogLevel::Debug | LogLevel::Trace => b"<7>",
+    };
+    let lines = lines.split_inclusive(|byte| *byte == b'\n');
+    lines
+        .flat_map(|line| [priority, line])
+        .collect::<Vec<_>>()
+        .concat()
 }
 
 /// Maximum buffer capacity kept between lines. Longer lines are still written.
@@ -243,6 +290,23 @@ mod tests {
         assert_eq!(
             String::from_utf8_lossy(&written.lock().unwrap()),
             "==> Starting\n    first\nsecond\n\n"
+        );
+    }
+
+    #[test]
+    fn the_journal_gets_a_priority_on_every_line() {
+        let written = Arc::new(Mutex::new(Vec::new()));
+        let out = Paused {
+            go: None,
+            written: Arc::clone(&written),
+        };
+        let console = Console::start_for(out, true).unwrap();
+        console.output("Starting");
+        console.report(LogLevel::Err, "first\n<7>second");
+        console.flush(Duration::from_secs(10));
+        assert_eq!(
+            String::from_utf8_lossy(&written.lock().unwrap()),
+            "<6>==> Starting\n<3>==> first\n<3><7>second\n"
         );
     }
 

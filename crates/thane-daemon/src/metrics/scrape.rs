@@ -148,8 +148,8 @@ impl Metrics {
             write_checks(&mut text, &states, registry.counters());
         }
         if let Some(node) = registry.get().and(node.get()) {
-            if let Some(unhealthy) = services::unhealthy(node) {
-                services::write(&mut text, &unhealthy, self.shared.names_services);
+            if let Some(summary) = services::summarize(node) {
+                services::write(&mut text, &summary, self.shared.names_services);
             }
             let queries = node.services().prepared_queries();
             let stored = queries.snapshot().ok().map(|(stored, _)| stored);

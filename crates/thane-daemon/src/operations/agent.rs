@@ -104,6 +104,7 @@ pub(crate) struct Agent {
     /// Where the data of former Raft logs goes, if there is a data directory.
     pub(crate) replaced_directory: OnceLock<std::path::PathBuf>,
     pub(crate) dns_counts: OnceLock<thane_dns::RequestCounts>,
+    pub(crate) lock_waiters: super::locks::waiters::Waiters,
     pub(crate) roster: Roster,
     pub(crate) journal: Arc<Mutex<Journal>>,
     pub(crate) host_token: OnceLock<HostToken>,
@@ -165,6 +166,7 @@ impl Agent {
             has_switched_space: AtomicBool::new(false),
             replaced_directory: OnceLock::new(),
             dns_counts: OnceLock::new(),
+            lock_waiters: super::locks::waiters::Waiters::default(),
             roster: Roster::default(),
             journal: Arc::new(Mutex::new(Journal::new(thane_term::local_time::unix_ms()))),
             host_token: OnceLock::new(),

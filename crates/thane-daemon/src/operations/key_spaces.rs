@@ -40,6 +40,7 @@ impl Agent {
 
 impl Operation for ReadKeySpaces {
     type Output = KeySpaces;
+    const IS_FOR_HOST: bool = true;
     const VIEW: View = View::Cluster;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {

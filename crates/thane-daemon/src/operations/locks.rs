@@ -1,6 +1,7 @@
 //! Sessions, and the locks that they hold. A lock is a consistent key with a holder.
 
 mod acquired;
+pub(super) mod waiters;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -193,6 +194,7 @@ const STATUS_WAIT: Duration = Duration::from_secs(3);
 /// caller with read access to `operator` sees all sessions.
 impl Operation for ListSessions {
     type Output = Vec<SessionEntry>;
+    const IS_FOR_HOST: bool = true;
     const VIEW: View = View::ConsistentKeys;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
@@ -203,11 +205,13 @@ impl Operation for ListSessions {
         let loading =
             || Error::unavailable("this agent has not loaded the consistent keys since it started");
         let unfiltered = Principal::internal();
-        let principal = if cx.principal.may(Kind::Operator, "", Level::Read) {
-            &unfiltered
-        } else {
-            cx.principal
-        };
+        // The host token gives no access to keys, and each lock is a key.
+        let principal =
+            if cx.principal.may(Kind::Operator, "", Level::Read) && !cx.principal.is_host() {
+                &unfiltered
+            } else {
+                cx.principal
+            };
         let read = async {
             let kv = cx.read_parts(&[Part::Sessions], Consistency::Local).await?;
             Ok(kv.read(|store| sessions(store, principal)))
@@ -272,6 +276,7 @@ impl Operation for TakeLock {
             .require_session(&kv, session, cx.node().name())
             .await??;
         let wait = Duration::from_nanos(wait_ns).min(WAIT_MAX);
+        let _waiter = cx.agent().lock_waiters.enter(&name);
         // Boxed, so that the futures of all other operations stay small.
         match Box::pin(kv.acquire(Arc::clone(&key), session, value.into(), Some(wait))).await {
             Ok(holder) => Ok(LockTaken {
@@ -326,6 +331,7 @@ impl Operation for HoldLock<'_> {
         let key = lock_key(self.name);
         let kv = cx.read_parts(&lock_parts(&key), self.consistency()).await?;
         check_size(&key, &self.options.value)?;
+        let _waiter = cx.agent().lock_waiters.enter(self.name);
         let lock = match Box::pin(Lock::acquire_with(cx.node(), self.name, self.options)).await {
             Err(ConsistentError::TimedOut(_)) => return Err(lock_held(self.name)),
             result => result?,

@@ -26,6 +26,7 @@ const PING: &str = "_serf_ping";
 /// Starts a query. A negative timeout has already expired, so it yields no replies.
 impl Operation for rpc::Query {
     type Output = Option<VisibleReplies>;
+    const IS_FOR_HOST: bool = true;
     const VIEW: View = View::Cluster;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {

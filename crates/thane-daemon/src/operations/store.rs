@@ -38,6 +38,9 @@ pub(crate) trait StoreOperation: Send + Sized {
     /// Like [`Operation::WAITS`].
     const WAITS: bool = false;
 
+    /// Like [`Operation::IS_FOR_HOST`].
+    const IS_FOR_HOST: bool = false;
+
     /// Like [`Operation::CLASS`].
     const CLASS: Class = Class::Other;
 
@@ -70,6 +73,7 @@ impl<O: StoreOperation> Operation for O {
     type Output = O::Output;
     const VIEW: View = view::<O>(Store::Own);
     const WAITS: bool = <O as StoreOperation>::WAITS;
+    const IS_FOR_HOST: bool = <O as StoreOperation>::IS_FOR_HOST;
     const CLASS: Class = <O as StoreOperation>::CLASS;
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
@@ -85,6 +89,7 @@ impl<O: StoreOperation> Operation for Shared<O> {
     type Output = O::Output;
     const VIEW: View = view::<O>(Store::Shared);
     const WAITS: bool = <O as StoreOperation>::WAITS;
+    const IS_FOR_HOST: bool = <O as StoreOperation>::IS_FOR_HOST;
     const CLASS: Class = <O as StoreOperation>::CLASS;
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
@@ -336,6 +341,7 @@ impl StoreOperation for WatchKeys {
 
 impl StoreOperation for KeysStatus {
     type Output = BTreeMap<String, String>;
+    const IS_FOR_HOST: bool = true;
     const NEEDS_KEYS: bool = false;
 
     fn needs(&self, _store: Store, agent: &Agent) -> Vec<Need<'_>> {

@@ -120,7 +120,11 @@ async fn every_metric() -> String {
         Some(&[]),
         thane::services::prepared::Counters::default(),
     );
-    crate::metrics::services::write(&mut text, &["web".into()], true);
+    let services = crate::metrics::services::Summary {
+        unhealthy: vec!["web".into()],
+        ..Default::default()
+    };
+    crate::metrics::services::write(&mut text, &services, true);
     operator::write_expiring(&mut text, 0);
     scrape::write_certificate(&mut text, &(std::time::UNIX_EPOCH..std::time::UNIX_EPOCH));
     scrape::write_links(&mut text, &thane::cells::Links::default());

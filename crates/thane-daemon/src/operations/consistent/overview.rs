@@ -68,6 +68,7 @@ impl<T: Send, F: FnOnce(&ConsistentStore, &Principal) -> T + Send> Operation
 /// the cluster's totals, and adds `held_bytes`.
 impl Operation for ConsistentKeysStatus {
     type Output = BTreeMap<String, String>;
+    const IS_FOR_HOST: bool = true;
     const VIEW: View = View::ConsistentKeys;
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Read));
 

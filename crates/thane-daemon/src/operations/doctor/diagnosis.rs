@@ -1,6 +1,7 @@
 //! Collects the [`Diagnosis`] that `thane doctor` evaluates.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -71,6 +72,10 @@ impl Backend {
             .collect_map();
         diagnosis.cells_unreachable = unreachable.unwrap_or_default();
         diagnosis.held_clients = agent.admission.load().clients;
+        diagnosis
+            .lock_waiters
+            .extend(agent.lock_waiters.longest_queue());
+        diagnosis.memory = memory_section(node);
         let step = thane::steps::longest().filter(|(took, _)| *took > STEP_MAX);
         diagnosis
             .long_steps
@@ -321,6 +326,14 @@ fn add_services(agent: &Agent, diagnosis: &mut Diagnosis) {
         .dns_counts
         .get()
         .and_then(|it| it.unretried_truncations(super::history::WINDOW));
+    let recursors = agent
+        .dns_counts
+        .get()
+        .into_iter()
+        .flat_map(|it| it.recursors(super::history::WINDOW));
+    diagnosis.recursors = recursors
+        .map(|(server, is_silent)| (server.to_string(), u64::from(!is_silent)))
+        .collect_map();
     diagnosis.services.lost_at_restart = Some(agent.loses_services.load(Ordering::Relaxed));
     let services = agent.node.services();
     // A partial copy could make a healthy service look as if all its instances were failing.
@@ -564,6 +577,16 @@ async fn agent_section(node: &Node) -> diagnosis::Agent {
             .then(|| node.advertise_addr().to_string()),
         lost_addr: node.lost_address().map(|ip| ip.to_string()),
     }
+}
+
+fn memory_section(node: &Node) -> Option<diagnosis::Memory> {
+    // Simulated agents share one process.
+    let fullest =
+        thane::memory::fullest_limit(Path::new("/")).filter(|_| !node.host().is_simulated())?;
+    Some(diagnosis::Memory {
+        used_bytes: fullest.used,
+        limit_bytes: fullest.limit,
+    })
 }
 
 async fn line_section(node: &Node) -> diagnosis::Line {

@@ -12,6 +12,7 @@ use crate::operations::{Context, Operation, View};
 
 impl Operation for MemberKeys {
     type Output = Vec<rpc::MemberKey>;
+    const IS_FOR_HOST: bool = true;
     const VIEW: View = View::Topics;
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
 

@@ -1,0 +1,199 @@
+//! Tests whether an agent could start with some settings on this machine, as this user and in this
+//! sandbox, without disturbing the agent that is running.
+
+use std::collections::BTreeSet;
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::path::Path;
+use std::{fs, io};
+
+use rustix::fs::{Access, access};
+use thane::blocking::spawn_blocking;
+use thane_term::{hostport, unix_socket};
+
+use super::listeners::host_and_port;
+use super::settings::Settings;
+use super::validation;
+use crate::systemd;
+
+/// The state of a listening socket in `/proc/net/tcp`.
+const LISTENING: &str = "0A";
+
+/// Returns the reasons why a start would fail. `running` is the process whose ports would be free by
+/// then.
+pub(super) async fn check(settings: &Settings, running: u32) -> Vec<String> {
+    let gossip = match settings.place().await {
+        Ok(place) => place.bind,
+        Err(error) => return vec![error.to_string()],
+    };
+    let settings = settings.clone();
+    let probing = spawn_blocking(move || {
+        let mut errors = validation::start_errors(&settings);
+        errors.extend(path_errors(&settings));
+        errors.extend(listener_errors(&settings, gossip, running));
+        errors
+    });
+    // This fails only if the process is exiting.
+    probing.await.unwrap_or_default()
+}
+
+fn path_errors(settings: &Settings) -> Vec<String> {
+    let files = [
+        ("audit_log", settings.access.audit_log.as_deref()),
+        ("snapshot_path", settings.snapshot_path.as_deref()),
+        ("record", settings.record.as_ref().map(|(path, _)| &**path)),
+    ];
+    let mut errors = Vec::new();
+    for (key, file) in files
+        .into_iter()
+        .filter_map(|(key, file)| Some((key, file?)))
+    {
+        // The agent creates the data directory before any file in it.
+        let is_created = settings
+            .data_dir
+            .as_deref()
+            .is_some_and(|it| it == thane::files::parent_of(file));
+        if file.exists() || !is_created {
+            errors.extend(describe(key, file, can_write_file(file)));
+        }
+    }
+    for (flag, address) in stream_addresses(settings) {
+        if let Some(socket) = unix_socket::path(address) {
+            errors.extend(describe(
+                flag,
+                socket,
+                can_write_in(thane::files::parent_of(socket)),
+            ));
+        }
+    }
+    if let Some(directory) = &settings.data_dir {
+        let existing = directory.ancestors().find(|path| path.exists());
+        errors.extend(describe(
+            "data_dir",
+            directory,
+            can_write_in(existing.unwrap_or(Path::new("."))),
+        ));
+    }
+    errors
+}
+
+fn can_write_file(path: &Path) -> io::Result<()> {
+    match fs::metadata(path) {
+        Ok(found) if found.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+        Ok(_) => Ok(access(path, Access::WRITE_OK)?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            can_write_in(thane::files::parent_of(path))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn can_write_in(directory: &Path) -> io::Result<()> {
+    if !fs::metadata(directory)?.is_dir() {
+        return Err(io::ErrorKind::NotADirectory.into());
+    }
+    Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?)
+}
+
+fn describe(key: &str, path: &Path, result: io::Result<()>) -> Option<String> {
+    let error = result.err()?;
+    let problem = format!(
+        "Invalid {key}: cannot write {}: {}",
+        path.display(),
+        hostport::error_text(&error)
+    );
+    let directory = if key == "data_dir" {
+        path
+    } else {
+        thane::files::parent_of(path)
+    };
+    Some(if systemd::is_read_only(directory) {
+        format!("{problem}. {}", systemd::write_remedy(directory))
+    } else {
+        problem
+    })
+}
+
+/// The addresses that have only a TCP or Unix listener, with their flags.
+fn stream_addresses(settings: &Settings) -> impl Iterator<Item = (&'static str, &String)> {
+    let http = settings
+        .serving
+        .http_addrs
+        .iter()
+        .map(|http| ("http-addr", &http.address));
+    let metrics = settings
+        .metrics
+        .metrics_addr
+        .iter()
+        .map(|address| ("metrics-addr", address));
+    http.chain(metrics)
+        .chain([("rpc-addr", &settings.rpc_addr)])
+}
+
+fn listener_errors(settings: &Settings, gossip: SocketAddr, running: u32) -> Vec<String> {
+    let gossip = gossip.to_string();
+    let streams =
+        stream_addresses(settings).filter(|(_, address)| unix_socket::path(address).is_none());
+    let dns = settings
+        .serving
+        .dns_addrs
+        .iter()
+        .map(|address| ("dns-addr", address));
+    let own_ports = listening_ports(running);
+
+    let mut errors = Vec::new();
+    for (flag, address) in streams.chain(dns).chain([("bind", &gossip)]) {
+        // Validation has reported a malformed address.
+        let Ok((host, port)) = host_and_port(flag, address) else {
+            continue;
+        };
+        let Err(error) = try_listen(host, port, matches!(flag, "dns-addr" | "bind")) else {
+            continue;
+        };
+        // If the agent's sockets are hidden, a port that is in use is most likely its own.
+        let is_own = own_ports.as_ref().is_none_or(|ports| ports.contains(&port));
+        if error.kind() != io::ErrorKind::AddrInUse || !is_own {
+            errors.push(format!(
+                "Invalid {flag}: cannot listen on {address}: {}",
+                hostport::error_text(&error)
+            ));
+        }
+    }
+    errors
+}
+
+fn try_listen(host: &str, port: u16, needs_udp: bool) -> io::Result<()> {
+    let host = if host.is_empty() { "0.0.0.0" } else { host };
+    let addresses: Vec<_> = (host, port).to_socket_addrs()?.collect();
+    // Of a name's addresses, the agent may have one and leave the others unused.
+    let listener = TcpListener::bind(&addresses[..])?;
+    if needs_udp && port != 0 {
+        UdpSocket::bind(listener.local_addr()?)?;
+    }
+    Ok(())
+}
+
+/// The TCP ports on which a process listens, or `None` if the system does not show them.
+fn listening_ports(process: u32) -> Option<BTreeSet<u16>> {
+    let descriptors = fs::read_dir(format!("/proc/{process}/fd")).ok()?;
+    let targets = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+    let sockets: BTreeSet<_> = targets
+        .filter_map(|target| Some(target.to_str()?.to_owned()))
+        .collect();
+    if sockets.is_empty() {
+        return None;
+    }
+
+    let ipv4 = fs::read_to_string(format!("/proc/{process}/net/tcp")).ok()?;
+    let ipv6 = fs::read_to_string(format!("/proc/{process}/net/tcp6")).unwrap_or_default();
+    let ports = ipv4.lines().chain(ipv6.lines()).filter_map(|line| {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let [_, local, _, LISTENING, _, _, _, _, _, inode, ..] = fields[..] else {
+            return None;
+        };
+        let port = u16::from_str_radix(local.rsplit(':').next()?, 16).ok()?;
+        sockets
+            .contains(&format!("socket:[{inode}]"))
+            .then_some(port)
+    });
+    Some(ports.collect())
+}
