@@ -9,7 +9,7 @@ use crate::{
     process::{self, output_of, succeeds, target_folder},
     serf::{as_root, install},
 };
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -76,6 +76,14 @@ pub(crate) fn engine() -> Result<(), String> {
     })
 }
 
+/// A Docker command with these arguments, which are separated by spaces.
+pub(crate) fn docker(line: &str) -> Result<Command> {
+    engine().map_err(|missing| anyhow!(missing))?;
+    let mut docker = Command::new("docker");
+    docker.args(line.split(' '));
+    Ok(docker)
+}
+
 /// Builds an image from a prebuilt binary, and checks that the binary runs in it.
 pub(crate) fn build(tag: &str, base: &str, program: &Path) -> Result<()> {
     // A minimal build context, since all of it is sent to the engine.
@@ -121,8 +129,13 @@ pub(crate) fn build(tag: &str, base: &str, program: &Path) -> Result<()> {
 /// # Errors
 /// Says what is missing and how to fix it.
 pub(crate) fn find_or_make_base() -> Result<String> {
+    find_or_make("thane-base", "adduser")
+}
+
+/// Like [`find_or_make_base`], for an image with these additional packages, separated by commas.
+pub(crate) fn find_or_make(name: &str, packages: &str) -> Result<String> {
     let suite = suite();
-    let tag = format!("thane-base:{suite}");
+    let tag = format!("{name}:{suite}");
     println!("==> preparing the base image {tag}");
     let is_there = Command::new("docker")
         .args(["image", "inspect", &tag])
@@ -142,7 +155,8 @@ pub(crate) fn find_or_make_base() -> Result<String> {
         .with_context(|| format!("`debootstrap` could not be installed; {otherwise}"))?;
     println!("    building it from Debian packages, which takes a minute or two");
     let folder = target_folder().join("image/base");
-    let made = bootstrap(&debootstrap, &suite, &folder).and_then(|()| import(&folder, &tag));
+    let made =
+        bootstrap(&debootstrap, &suite, packages, &folder).and_then(|()| import(&folder, &tag));
     // Its files belong to root.
     succeeds(
         as_root()?
@@ -168,7 +182,7 @@ fn suite() -> String {
         .to_owned()
 }
 
-fn bootstrap(debootstrap: &Path, suite: &str, folder: &Path) -> Result<()> {
+fn bootstrap(debootstrap: &Path, suite: &str, packages: &str, folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let folder =
         fs::canonicalize(folder).with_context(|| format!("cannot find {}", folder.display()))?;
@@ -178,7 +192,7 @@ fn bootstrap(debootstrap: &Path, suite: &str, folder: &Path) -> Result<()> {
     let mut command = as_root()?;
     command
         .arg(debootstrap)
-        .args(["--variant=minbase", "--include=adduser", suite])
+        .args(["--variant=minbase", &format!("--include={packages}"), suite])
         .arg(folder)
         .stdout(output);
     ensure!(

@@ -13,6 +13,7 @@ mod admin;
 mod api;
 mod binaries;
 mod compat;
+mod debian;
 mod fuzz;
 mod image;
 mod kubernetes;
@@ -20,6 +21,7 @@ mod platforms;
 mod release;
 mod steps;
 mod story;
+mod systemd;
 mod test;
 mod tidy;
 mod toolchain;
@@ -72,6 +74,12 @@ Usage: cargo xtask TASK [OPTIONS]
            upgrade, loss, scale, isolation. Requires root, apt-get and micromamba. The logs stay in target/kubernetes.
              --pause-ms N        maximum duration of a write during the rolling upgrade (500)
              --program PATH      use this binary instead of the release build
+
+  systemd  Installs the Debian package on containers that boot systemd, follows the README, and runs the manual's units. Covers
+           crashes, reloads, a reboot, an upgrade from the last release's package, and a purge. Requires root and Docker.
+             --program PATH      package this binary instead of the debug build
+             --from PATH         the last release's binary, for its package (the same binary)
+             --keep              leave the containers running
 
   platforms [STEP...]
            Checks other platforms, with toolchains from rustup or else from conda-forge. Runs all steps unless some are named:
@@ -314,6 +322,7 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         "packages" => packages::run(arguments),
         "image" => image::run(arguments),
         "kubernetes" => kubernetes::run(arguments),
+        "systemd" => systemd::run(arguments),
         "platforms" => platforms::run(arguments),
         "api" => api::run(arguments),
         "release" => release::run(arguments),

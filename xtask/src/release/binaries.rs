@@ -2,13 +2,13 @@
 
 use super::{LICENSES, Release, VERSION, copy_into, scratch};
 use crate::{
-    image,
+    debian,
+    image::{self, docker},
     process::{Killed, output_of},
     steps::eventually,
     toolchain::Architecture,
-    tools,
 };
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use std::{
     env, fs,
     path::Path,
@@ -44,30 +44,15 @@ pub(super) fn archives(release: &Release) -> Result<()> {
 
 pub(super) fn debian_packages(release: &Release) -> Result<()> {
     for &architecture in &release.architectures {
-        // cargo-deb finds the binary by its place in a target directory.
-        let staged = scratch("debian")?;
-        let directory = staged.join(architecture.triple).join("dist");
-        fs::create_dir_all(&directory)?;
-        fs::copy(release.binary(architecture)?, directory.join("thane"))?;
         let package = release
             .out
             .join(format!("thane_{VERSION}-1_{}.deb", architecture.debian));
-        let mut deb = tools::cargo_deb()?;
-        deb.args([
-            "--package=thane-agent",
-            "--variant=static",
-            "--no-build",
-            "--no-strip",
-            "--compress-system",
-        ]);
-        deb.args([
-            "--compress-type=gzip",
-            "--target",
-            architecture.triple,
-            "--output",
-        ])
-        .arg(&package);
-        output_of(deb.env("CARGO_TARGET_DIR", &staged))?;
+        debian::build(
+            &crate::root(),
+            architecture,
+            &release.binary(architecture)?,
+            &package,
+        )?;
 
         if architecture.is_native() {
             install_in_container(&package)?;
@@ -182,11 +167,4 @@ fn install_in_container(package: &Path) -> Result<()> {
     run.arg(format!("{}:/thane.deb:ro", package.display()))
         .arg(image::find_or_make_base()?);
     output_of(run.args(["sh", "-exc", script])).map(drop)
-}
-
-fn docker(line: &str) -> Result<Command> {
-    image::engine().map_err(|missing| anyhow!(missing))?;
-    let mut docker = Command::new("docker");
-    docker.args(line.split(' '));
-    Ok(docker)
 }
