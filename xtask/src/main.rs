@@ -175,6 +175,14 @@ Usage: cargo xtask TASK [OPTIONS]
              --seconds N         duration of the measurement (30)
              --program PATH      use this binary instead of the release build
 
+  bench versus OLD
+           Runs the main loads on the binary OLD and on the release build in turn, and prints the ratios of their CPU time, rates
+           and idle memory. Fails if a cost has grown too much.
+             --at-most RATIO     the highest acceptable ratio of a cost (1.1)
+             --turns N           number of turns, of which the median counts (5)
+             --seconds N         duration of each turn (1)
+             --program PATH      use this binary instead of the release build
+
   bench edge
            Measures the bytes on a device's line and disk with the `wan` profile, next to Serf and Consul. Fails if a target is
            missed. Has the same requirements as bench, and installs VDE to delay packets.

@@ -66,6 +66,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         arguments.chore();
         return crate::order::bench::crowd::run(arguments);
     }
+    if arguments.is_next("versus") {
+        arguments.chore();
+        return crate::order::bench::versus::run(arguments);
+    }
     if arguments.is_next("identity") {
         arguments.chore();
         return identity::run(arguments);

@@ -41,6 +41,21 @@ pub(crate) fn cpu_time(pids: impl Iterator<Item = u32>) -> Result<Duration> {
     Ok(Duration::from_millis(ticks * 1000 / per_second))
 }
 
+/// Like [`cpu_time`], in nanoseconds instead of clock ticks, for processes that are nearly idle. It
+/// omits the threads that have ended.
+pub(crate) fn precise_cpu_time(pids: impl Iterator<Item = u32>) -> Result<Duration> {
+    let mut nanos = 0;
+    for pid in pids {
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+            let Ok(text) = fs::read_to_string(thread?.path().join("schedstat")) else {
+                continue;
+            };
+            nanos += text.split(' ').next().unwrap_or_default().parse::<u64>()?;
+        }
+    }
+    Ok(Duration::from_nanos(nanos))
+}
+
 /// Reads one field of `/proc/PID/smaps_rollup` or `status`.
 fn kib_in(text: &str, name: &str) -> Option<u64> {
     text.lines()

@@ -10,6 +10,7 @@ mod partial;
 mod queue;
 mod reads;
 mod replicas;
+pub(crate) mod versus;
 mod writes;
 
 use self::clients::{LEASE, RpcClient, Work};

@@ -149,6 +149,20 @@ impl Client for RpcClient {
     }
 }
 
+/// Publishes a hundred messages of 1 kB in each request.
+pub(super) struct BatchClient(pub(super) Pipe);
+
+impl Client for BatchClient {
+    async fn request(&mut self, _number: u64) -> Result<()> {
+        let publish = Publish {
+            topic: TOPIC.to_owned(),
+            messages: vec![vec![b'm'; 1000]; 100],
+            key: Vec::new(),
+        };
+        self.0.ask(&Request::Publish(publish)).await.map(drop)
+    }
+}
+
 pub(super) struct HttpClient(Http, Id);
 
 impl HttpClient {

@@ -34,7 +34,7 @@ const TURNS: usize = 5;
 
 /// How the clients are connected.
 #[derive(Debug, Clone, Copy)]
-enum Clients {
+pub(super) enum Clients {
     /// This many clients with a connection each, spread over all servers.
     Separate(usize),
     /// This many clients that share one connection to each server.
@@ -46,7 +46,7 @@ enum Clients {
 impl Clients {
     /// Returns the server of each connection, and the number of clients. The first of `servers` is
     /// the leader.
-    fn connections(self, servers: &[Ipv4Addr]) -> (Vec<Ipv4Addr>, usize) {
+    pub(super) fn connections(self, servers: &[Ipv4Addr]) -> (Vec<Ipv4Addr>, usize) {
         match self {
             Self::Separate(count) => (servers.iter().copied().cycle().take(count).collect(), count),
             Self::Sharing(count) => (servers.to_vec(), count),
@@ -177,7 +177,7 @@ async fn compare(
     Ok(())
 }
 
-async fn on_thane(
+pub(super) async fn on_thane(
     work: Work,
     (connections, count): (Vec<Ipv4Addr>, usize),
     time: Duration,
