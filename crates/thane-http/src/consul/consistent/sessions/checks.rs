@@ -25,6 +25,9 @@ const LOOKUP_GAP: Duration = Duration::from_millis(100);
 /// Maximum time between two such scans. It only matters if a session's creator has not
 /// [reported](tell_member) it, and each costs an idle agent two handshakes.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(600);
+/// On an agent without checks, that time doubles up to this limit. A session can then only be bound to
+/// a check that was removed, which becomes less likely as the news of the removal spreads.
+const LOOKUP_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 const TELL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns a check of the session that has been critical or missing since `mark`. Only the
@@ -75,6 +78,7 @@ pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
 
     let mut scanned = FailureMark::default();
     let mut lookup_due = Instant::now();
+    let mut interval = LOOKUP_INTERVAL;
     while let Some(node) = api.upgrade().map(|api| api.node.clone()) {
         let mark = *failures.borrow_and_update();
         let replica = node.consistent_kv_if_there();
@@ -83,8 +87,14 @@ pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
             // After an error, the next scan covers these failures too. A check may recover while the
             // voters are unavailable.
             if Box::pin(scan(&api, &node, replica, scanned)).await.is_ok() {
+                if asks_voters && (mark != scanned || has_checks(&api)) {
+                    interval = LOOKUP_INTERVAL;
+                }
                 scanned = mark;
-                lookup_due = Instant::now() + LOOKUP_INTERVAL;
+                if asks_voters {
+                    lookup_due = Instant::now() + interval;
+                    interval = (2 * interval).min(LOOKUP_INTERVAL_MAX);
+                }
             } else {
                 sleep(SCAN_INTERVAL).await;
             }
@@ -103,6 +113,10 @@ pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
             () = sleep(SCAN_INTERVAL) => {}
         }
     }
+}
+
+fn has_checks(api: &Weak<Parts>) -> bool {
+    api.upgrade().is_some_and(|api| !Api(api).registry().checks().is_empty())
 }
 
 /// Ends the sessions that have a check that has failed since `mark`.
