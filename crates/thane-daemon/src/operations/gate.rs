@@ -1,9 +1,11 @@
 //! The checks that every operation passes before it runs: who is calling, and whether the data can
 //! be served.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use thane::access::{Kind, Level, Need, Origin, Principal};
 use thane::consistent::{ConsistentKv, Part, Usage};
 use thane::topics::{Ticket, Topic};
@@ -65,6 +67,14 @@ pub(crate) trait Operation: Send + Sized {
 /// The permissions required for an operation that declares none.
 pub(super) fn root_only<O>() -> Vec<Need<'static>> {
     vec![Need::root(std::any::type_name::<O>())]
+}
+
+/// The constants of an [`Operation`] that decide who may run it.
+#[derive(Debug, Clone, Copy)]
+struct Rules {
+    view: View,
+    waits: bool,
+    is_for_host: bool,
 }
 
 /// A body of data that an agent serves.
@@ -179,24 +189,12 @@ impl Caller {
 
     /// Checks an operation, and runs it.
     pub(crate) async fn call<O: Operation>(&mut self, operation: O) -> Result<O::Output, Error> {
-        let principal = self.principal()?;
-        if principal.is_host() && !O::IS_FOR_HOST {
-            return Err(Error::denied(
-                "Permission denied: the host token only diagnoses and reloads its own agent",
-            ));
-        }
-        // Even root can lose its access, when a reload replaces its token.
-        let mut lasting_needs = (O::WAITS && self.backend.authorizer().has_tokens()).then(Vec::new);
-        if principal.is_checked() {
-            let needs = operation.needs(&self.backend.agent);
-            principal.require_all(&needs)?;
-            if O::WAITS && principal.is_restricted() {
-                lasting_needs = Some(needs.into_iter().map(Need::into_owned).collect::<Vec<_>>());
-            }
-        }
-        if O::VIEW == View::ConsistentKeys {
-            principal.require_locks_role()?;
-        }
+        let rules = Rules {
+            view: O::VIEW,
+            waits: O::WAITS,
+            is_for_host: O::IS_FOR_HOST,
+        };
+        let (principal, lasting_needs) = self.authorize(rules, &|agent| operation.needs(agent))?;
         self.backend
             .require(O::VIEW, operation.consistency())
             .await?;
@@ -211,9 +209,42 @@ impl Caller {
             None => operation.run(cx).await,
             // Boxed, so that the futures of all other calls stay small.
             Some(needs) => {
-                Box::pin(while_allowed(principal.clone(), needs, operation.run(cx))).await
+                let withdrawn = Box::pin(until_withdrawn(principal.clone(), needs));
+                match select(withdrawn, Box::pin(operation.run(cx))).await {
+                    Either::Left((Err(error), _operation)) => Err(error),
+                    Either::Right((result, _withdrawn)) => result,
+                }
             }
         }
+    }
+
+    /// Checks an operation's permissions. For one that waits, also returns those that the caller must
+    /// keep. This is not generic, because each of over a hundred operations would compile a copy.
+    fn authorize<'a>(
+        &mut self,
+        rules: Rules,
+        needs: &dyn Fn(&Agent) -> Vec<Need<'a>>,
+    ) -> Result<(Principal, Option<Vec<Need<'static>>>), Error> {
+        let principal = self.principal()?;
+        if principal.is_host() && !rules.is_for_host {
+            return Err(Error::denied(
+                "Permission denied: the host token only diagnoses and reloads its own agent",
+            ));
+        }
+        // Even root can lose its access, when a reload replaces its token.
+        let mut lasting_needs =
+            (rules.waits && self.backend.authorizer().has_tokens()).then(Vec::new);
+        if principal.is_checked() {
+            let needs = needs(&self.backend.agent);
+            principal.require_all(&needs)?;
+            if rules.waits && principal.is_restricted() {
+                lasting_needs = Some(needs.into_iter().map(Need::into_owned).collect());
+            }
+        }
+        if rules.view == View::ConsistentKeys {
+            principal.require_locks_role()?;
+        }
+        Ok((principal, lasting_needs))
     }
 
     /// Checks the permissions for a request that consists of several operations, and returns a
@@ -308,26 +339,18 @@ impl Caller {
     }
 }
 
-/// Runs an operation until its caller loses one of these permissions.
-async fn while_allowed<T>(
+/// Fails as soon as the caller loses one of these permissions.
+async fn until_withdrawn(
     mut principal: Principal,
     needs: Vec<Need<'static>>,
-    operation: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let withdrawn = async {
-        loop {
-            principal.changed().await;
-            principal.refresh()?;
-            principal.require_policy()?;
-            if let Some(lost) = needs.iter().find(|need| !principal.meets(need)) {
-                principal.require(lost.clone())?;
-            }
+) -> Result<Infallible, Error> {
+    loop {
+        principal.changed().await;
+        principal.refresh()?;
+        principal.require_policy()?;
+        if let Some(lost) = needs.iter().find(|need| !principal.meets(need)) {
+            principal.require(lost.clone())?;
         }
-    };
-    tokio::select! {
-        biased;
-        error = withdrawn => error,
-        result = operation => result,
     }
 }
 
