@@ -21,10 +21,10 @@ mod members;
 pub(crate) mod near;
 pub(crate) mod observers;
 pub(crate) mod packets;
+pub(crate) mod partition_check;
 pub(crate) mod queues;
 pub(crate) mod recent_intents;
 pub(crate) mod ring;
-pub(crate) mod roll_call;
 pub(crate) mod search;
 pub(crate) mod send_rate;
 #[cfg_attr(
@@ -107,7 +107,7 @@ pub(crate) struct Context {
     pub(crate) recent_intents: RecentIntents,
     /// The live members that are marked unreachable.
     pub(crate) marks: BTreeMap<MemberId, Mark>,
-    pub(crate) roll_call: roll_call::RollCall,
+    pub(crate) partition_check: partition_check::PartitionCheck,
     /// The addresses of voters that all members may rejoin together, so no join intent follows.
     pub(crate) quiet_rejoins: BTreeSet<std::net::SocketAddr>,
     /// Leaving members that will be erased once they have left.
@@ -238,7 +238,7 @@ impl Context {
             held: None,
             spread: Spread::default(),
             ring: ring::Ring::default(),
-            roll_call: roll_call::RollCall::default(),
+            partition_check: partition_check::PartitionCheck::default(),
             quiet_rejoins: BTreeSet::new(),
             send_rate: SendRate::default(),
             next_seq,

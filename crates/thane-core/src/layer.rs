@@ -168,7 +168,7 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     fn other_cell_met(&mut self, _cx: &mut LayerContext<'_>, _addr: SocketAddr) {}
 
     /// Called when the initial search for the cluster starts, makes progress or finishes, when a
-    /// roll call has a result, and when the inherited failures change.
+    /// partition check has a result, and when the inherited failures change.
     #[doc(hidden)]
     fn search_changed(&mut self, _cx: &mut LayerContext<'_>) {}
 

@@ -720,9 +720,9 @@ impl Node {
             Timer::ProbeDeadline { seq } => self.detector.probe_deadline(&mut self.cx, seq),
             Timer::CheckStep { seq } => self.detector.check_step(&mut self.cx, seq),
             Timer::TrialStep { number } => self.detector.trial_step(&mut self.cx, number),
-            Timer::RollCall => self
+            Timer::PartitionCheck => self
                 .cx
-                .roll_call_round(raft_log::active_voters(&self.cx, &self.layers)),
+                .partition_check_round(raft_log::active_voters(&self.cx, &self.layers)),
             Timer::SteadyTick => self.detector.steady_tick(&mut self.cx),
             Timer::RelayExpired { seq } => self.detector.relay_expired(&mut self.cx, seq),
             Timer::GossipTick => self

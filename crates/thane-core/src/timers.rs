@@ -27,8 +27,8 @@ pub(crate) enum Timer {
     Verification { member: MemberId },
     /// Measure the delay of this node's own line.
     LineTest,
-    /// Send the next pings of the roll call.
-    RollCall,
+    /// Send the next pings of the partition check.
+    PartitionCheck,
     /// Send the next ping of a trial, or finish the trial.
     TrialStep { number: u32 },
     /// Update the state of unsteady members.

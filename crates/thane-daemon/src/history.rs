@@ -2,9 +2,10 @@
 //! read. Each agent sees nearly everything, so the journal is not replicated.
 //!
 //! [`journal`] folds and bounds the entries without any IO, [`recorder`] feeds it, [`mod@file`] persists
-//! it, [`lines`] groups related entries, and [`story`] turns them into sentences.
+//! it, [`excerpt`] selects entries, [`lines`] groups related ones, and [`sentences`] describes them.
 
 mod entry;
+mod excerpt;
 mod file;
 mod gaps;
 mod journal;
@@ -13,8 +14,8 @@ mod members;
 mod reason;
 mod recorder;
 pub(crate) mod remote;
+mod sentences;
 mod services;
-mod story;
 #[cfg(test)]
 mod tests;
 

@@ -34,7 +34,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-pub(crate) use admission::Admission;
+pub(crate) use admission::AdmissionState;
 pub(crate) use command::{Command, Response, Search};
 pub(crate) use registry::{LayerHandle, Registry};
 pub(crate) use shared::Inner;
@@ -171,7 +171,7 @@ struct Driver {
     streams: Streams,
     /// `None` while identities are off.
     secure: Option<Box<Secure>>,
-    admission: Arc<Admission>,
+    admission: Arc<AdmissionState>,
     commands: mpsc::Receiver<Command>,
     /// Attached to each delivered query, so that the application can respond.
     commands_in: mpsc::Sender<Command>,

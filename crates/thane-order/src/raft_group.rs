@@ -52,7 +52,7 @@ use self::excerpts::HeldPolls;
 use self::followers::Snapshots;
 use self::requests::Loading;
 use self::reverted::VotingFloor;
-use self::versions::Admission;
+use self::versions::LargeTransactions;
 use crate::disk::{Content, Disk};
 use crate::extensions::Extensions;
 use crate::group_state::GroupState;
@@ -128,7 +128,7 @@ pub(crate) struct RaftGroup<M: Member> {
     snapshots: Snapshots,
     held_polls: HeldPolls,
     unlogged_renewals: versions::UnloggedRenewals,
-    admission: Admission,
+    large_transactions: LargeTransactions,
     /// The ID of a partially received snapshot, and its bytes so far.
     incoming_snapshot: Mutex<(String, BytesMut)>,
     /// Held during a membership change or a leadership transfer.
@@ -245,7 +245,7 @@ impl<M: Member> RaftGroup<M> {
             snapshots: Snapshots::default(),
             held_polls: HeldPolls::default(),
             unlogged_renewals: versions::UnloggedRenewals::default(),
-            admission: Admission::default(),
+            large_transactions: LargeTransactions::default(),
             incoming_snapshot: Mutex::default(),
             membership_lock: tokio::sync::Mutex::default(),
             given_up: watch::Sender::default(),

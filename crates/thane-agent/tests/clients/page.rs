@@ -1,7 +1,7 @@
 //! The web UI in a real browser, with real agents.
 
 mod editing;
-mod night;
+mod history;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;

@@ -223,7 +223,8 @@ fn all_voters_run(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, peer, .. } = meeting;
     let is_named = meeting.is_recovery() && !peer.log.recovered_voter.is_empty();
     let is_intact = meeting.has_quorum() && own.running_voters() == own.voters.len();
-    let applies = is_named && is_intact && !meeting.is_adopted() && !meeting.is_returning_empty();
+    let is_expected = meeting.is_adopted() || meeting.is_returning_empty();
+    let applies = is_named && is_intact && !is_expected;
     applies.then_some(Verdict::Refuse(Refusal::AllVotersRun))
 }
 

@@ -33,7 +33,7 @@ use crate::api::identity::{IdentityCounters, Mode};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::trust::announcement::Proof;
-use crate::trust::credential::{Admission, Identity};
+use crate::trust::credential::{AdmissionGrant, Identity};
 use crate::trust::directory::Directory;
 use crate::trust::grant::Role;
 use crate::util::time::Time;
@@ -42,7 +42,7 @@ use crate::util::time::Time;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) name: Arc<str>,
-    pub(crate) admission: Admission,
+    pub(crate) admission: AdmissionGrant,
     pub(crate) role: Role,
     /// The address that the peer advertises, which distinguishes two machines with the same name.
     pub(crate) addr: SocketAddr,

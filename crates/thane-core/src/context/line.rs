@@ -137,7 +137,7 @@ impl Context {
     /// Keeps packets flowing on the small side of a partition. Probes rarely pick the few members
     /// there, and a few seconds without a packet would look like complete isolation.
     pub(crate) fn keep_in_touch(&mut self) {
-        if self.roll_call.unreached.len() * 2 >= self.table.live() {
+        if self.partition_check.unreached.len() * 2 >= self.table.live() {
             self.line.next_test = self.line.next_test.min(self.now + TEST_GAP);
             self.test_line();
         }
@@ -182,7 +182,7 @@ impl Context {
         count: usize,
         is_wanted: impl Fn(MemberId) -> bool,
     ) -> Vec<MemberId> {
-        let unreached = self.roll_call.unreached.iter();
+        let unreached = self.partition_check.unreached.iter();
         let unreached: BTreeSet<_> = unreached.filter_map(|name| self.table.find(name)).collect();
         let mut chosen =
             self.choose_observers(4 * count, |id| is_wanted(id) && !unreached.contains(&id));

@@ -5,7 +5,7 @@ use thane_wire::wire::{self, Wire};
 
 use super::LayerContext;
 use crate::api::output::StreamId;
-use crate::trust::credential::{Admission, Identity};
+use crate::trust::credential::{AdmissionGrant, Identity};
 use crate::trust::directory::Directory;
 use crate::trust::grant::Role;
 
@@ -54,7 +54,7 @@ impl LayerContext<'_> {
     }
 
     /// Returns the current role of a member whose admission has a valid signature.
-    pub(crate) fn role_by(&self, name: &str, admission: &Admission) -> Option<Role> {
+    pub(crate) fn role_by(&self, name: &str, admission: &AdmissionGrant) -> Option<Role> {
         self.cx
             .identities
             .as_ref()?
@@ -64,7 +64,7 @@ impl LayerContext<'_> {
     }
 
     /// Returns whether the messages of a member whose admission has a valid signature still count.
-    pub(crate) fn accepts_messages_of(&self, name: &str, admission: &Admission) -> bool {
+    pub(crate) fn accepts_messages_of(&self, name: &str, admission: &AdmissionGrant) -> bool {
         self.cx
             .identities
             .as_ref()

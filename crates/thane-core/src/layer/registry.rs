@@ -222,10 +222,10 @@ impl Layers {
             }
         }
         let progress = cx.search_progress();
-        let has_roll_call = std::mem::take(&mut cx.roll_call.has_result);
+        let has_partition_check = std::mem::take(&mut cx.partition_check.has_result);
         let has_inherited = std::mem::take(&mut cx.inherited.has_changed);
         if std::mem::replace(&mut cx.search.reported, progress) != progress
-            || has_roll_call
+            || has_partition_check
             || has_inherited
         {
             for number in self.numbers() {

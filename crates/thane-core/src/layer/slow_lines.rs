@@ -90,7 +90,8 @@ impl LayerContext<'_> {
         let spares = self.wards().is_some_and(|wards| wards.has_fast_peer);
         let is_listener = self.is_reachable_listener();
         let is_wanted = |id, entry: &Entry| {
-            entry.abilities.has(capability) && is_listener(id, entry) && !(spares && is_slow(entry))
+            let is_spared = spares && is_slow(entry);
+            entry.abilities.has(capability) && is_listener(id, entry) && !is_spared
         };
         let chosen = self.cx.choose_with_keys(count, is_wanted);
         chosen

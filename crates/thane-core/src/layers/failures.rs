@@ -114,9 +114,10 @@ impl Failures {
             || self
                 .reported
                 .is_none_or(|at| cx.now().since(at) >= REPORT_GAP);
-        let wants_report = is_due && theirs.digest != digest(cx.cx)
-            || is_starting && (has_restored || theirs.has_more && self.reported.is_none())
-            || has_suspects(cx.cx);
+        let differs = is_due && theirs.digest != digest(cx.cx);
+        let lacks_first_report = theirs.has_more && self.reported.is_none();
+        let is_incomplete = is_starting && (has_restored || lacks_first_report);
+        let wants_report = differs || is_incomplete || has_suspects(cx.cx);
         if wants_report
             && self.reports.len() < PEERS
             && let Ok(stream) = cx.open(&theirs.by, &wire::encode(&String::new()))

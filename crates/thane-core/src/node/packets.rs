@@ -243,7 +243,7 @@ impl Node {
 
     pub(super) fn ack_arrived(&mut self, ack: &Ack<'_>) {
         if self.detector.relay_acked(&mut self.cx, ack.seq)
-            || self.cx.roll_call_acked(ack.seq)
+            || self.cx.partition_check_acked(ack.seq)
             || self.cx.line_test_acked(ack.seq)
         {
             return;

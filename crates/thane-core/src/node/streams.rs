@@ -578,7 +578,7 @@ impl Node {
             } else {
                 self.detector.check_acked(&mut self.cx, seq, AnswerWay::Tcp);
             }
-        } else if !self.cx.roll_call_acked(seq) {
+        } else if !self.cx.partition_check_acked(seq) {
             self.detector.tcp_ping_acked(&mut self.cx, seq);
         }
     }

@@ -6,7 +6,7 @@
 use thane_wire::gossip::{Alive, ip_bytes, ip_from_bytes};
 use thane_wire::wire::Writer;
 
-use super::credential::{Admission, Identity};
+use super::credential::{AdmissionGrant, Identity};
 use super::signature::{Label, Signature, is_signed};
 
 /// The size of the versions and the padded capabilities.
@@ -15,7 +15,7 @@ const VERSIONS_BYTES: usize = 14;
 /// Evidence that a member made an announcement itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Proof {
-    pub(crate) admission: Admission,
+    pub(crate) admission: AdmissionGrant,
     /// The incarnation of the announcement.
     pub(crate) incarnation: u32,
     signature: Signature,
@@ -36,7 +36,7 @@ impl Proof {
         let (&key, rest) = alive.versions.get(VERSIONS_BYTES..)?.split_first_chunk()?;
         let (&token, rest) = rest.split_first_chunk()?;
         let (&signature, rest) = rest.split_first_chunk()?;
-        let admission = Admission {
+        let admission = AdmissionGrant {
             key,
             token,
             signature,
@@ -61,7 +61,7 @@ impl Proof {
 
     /// Returns the version bytes of an announcement with this proof.
     pub(crate) fn behind(&self, versions: &[u8]) -> Vec<u8> {
-        let Admission {
+        let AdmissionGrant {
             key,
             token,
             signature,

@@ -40,13 +40,13 @@ impl TokenRecord {
 
 /// A join token's statement that a key belongs to a member. The member's name is stored elsewhere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Admission {
+pub(crate) struct AdmissionGrant {
     pub(crate) key: PublicKey,
     pub(crate) token: PublicKey,
     pub(crate) signature: Signature,
 }
 
-impl Admission {
+impl AdmissionGrant {
     /// Returns whether the token has signed this name and key. It says nothing about whether the
     /// token is trusted.
     pub(crate) fn is_signed_for(&self, name: &str) -> bool {
@@ -63,7 +63,7 @@ impl Admission {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credential {
     pub(crate) name: String,
-    pub(crate) admission: Admission,
+    pub(crate) admission: AdmissionGrant,
     pub(crate) record: TokenRecord,
 }
 
@@ -87,7 +87,7 @@ struct StoredIdentity {
 }
 
 wire! {
-    struct Admission { key, token, signature }
+    struct AdmissionGrant { key, token, signature }
     struct StoredToken { seed, record }
     struct StoredIdentity { name, seed, signature, record }
 }
@@ -186,7 +186,7 @@ impl JoinToken {
         let signature = self
             .key
             .sign(Label::Credential, &name_and_key(name, &key.public()));
-        let admission = Admission {
+        let admission = AdmissionGrant {
             key: key.public(),
             token: self.id(),
             signature,
@@ -234,7 +234,7 @@ impl Identity {
         } = decode_versioned(bytes, WHAT)?;
         let key = PrivateKey::from_seed(&seed)?;
         let record = verified(&record, WHAT)?;
-        let admission = Admission {
+        let admission = AdmissionGrant {
             key: key.public(),
             token: record.id,
             signature,

@@ -6,7 +6,7 @@ use thane_wire::CollectExt;
 use thane_wire::secure::Refusal;
 
 use super::checkpoint::Checkpoint;
-use super::credential::{Admission, TokenRecord};
+use super::credential::{AdmissionGrant, TokenRecord};
 use super::grant::{Admitted, Role, member_hash, spares};
 use super::record::{Record, kind};
 use super::signature::PublicKey;
@@ -49,7 +49,7 @@ impl Bans {
 
     /// Returns whether the member is revoked, or its token was closed without it.
     pub fn exclude(&self, member: &Admitted) -> bool {
-        let admission = Admission {
+        let admission = AdmissionGrant {
             key: member.key,
             token: member.token,
             signature: [0; 64],
@@ -60,7 +60,7 @@ impl Bans {
 
 impl Directory {
     /// Returns the role of a member whose admission has a valid signature.
-    pub(crate) fn role(&self, name: &str, admission: &Admission) -> Result<Role, Refusal> {
+    pub(crate) fn role(&self, name: &str, admission: &AdmissionGrant) -> Result<Role, Refusal> {
         if let Some(reason) = self.ban(name, admission) {
             return Err(reason);
         }
@@ -82,8 +82,8 @@ impl Directory {
     /// A closed token must list its former members, because a thief can still use it to create any
     /// number of new identities.
     #[cfg(feature = "layers")]
-    pub(crate) fn accepts_messages_of(&self, name: &str, admission: &Admission) -> bool {
-        let Admission { key, token, .. } = admission;
+    pub(crate) fn accepts_messages_of(&self, name: &str, admission: &AdmissionGrant) -> bool {
+        let AdmissionGrant { key, token, .. } = admission;
         match self.role(name, admission) {
             Err(Refusal::TokenClosed) => {
                 self.is_closed(token)
@@ -101,7 +101,7 @@ impl Directory {
     pub(crate) fn ban(
         &self,
         name: &str,
-        Admission { key, token, .. }: &Admission,
+        AdmissionGrant { key, token, .. }: &AdmissionGrant,
     ) -> Option<Refusal> {
         if self.revoked.contains_key(key) {
             return Some(Refusal::Revoked);

@@ -43,7 +43,7 @@ pub(super) enum Kind {
     Registered,
     Deregistered,
     Changed,
-    /// Only the story has this kind, for a mix of the last three.
+    /// Only a line has this kind, for a mix of the last three.
     Deployed,
     // Raft.
     Leader,
@@ -213,9 +213,8 @@ impl Entry {
         let is_repeat = self.began_with(&cause);
         let is_late_output = at.abs_diff(self.until) <= OUTPUT_DELAY
             && self.checks.iter().all(|id| checks.contains(id));
-        if self.later_cause.is_none()
-            && (is_repeat || is_late_output || cause.starts_with(&self.cause))
-        {
+        let refines_first = is_repeat || is_late_output || cause.starts_with(&self.cause);
+        if self.later_cause.is_none() && refines_first {
             self.cause = cause;
             self.checks = checks;
         } else if !is_repeat {

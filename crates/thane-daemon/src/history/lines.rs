@@ -82,7 +82,8 @@ pub(super) fn group<'a>(entries: &'a [Entry], gaps: &Gaps<'_>) -> Vec<Line<'a>> 
             let precedes_problem = topic.is_routine && Some(line) < last_problem;
             // The journal folds repeats, so it had a reason to separate an instance's two failures.
             let is_second_failure = topic.doubts.is_some() && own_line == Some(line);
-            is_recent && !precedes_problem && !is_second_failure && entry.kind != Kind::AgentDown
+            let needs_own_line = is_second_failure || entry.kind == Kind::AgentDown;
+            is_recent && !precedes_problem && !needs_own_line
         });
 
         let line = open.unwrap_or(lines.len());
@@ -99,7 +100,7 @@ pub(super) fn group<'a>(entries: &'a [Entry], gaps: &Gaps<'_>) -> Vec<Line<'a>> 
     lines
 }
 
-/// Gives each problem its own line, and thereby its own cause, if the story stays short.
+/// Gives each problem its own line, and thereby its own cause, if the history stays short.
 pub(super) fn separate_problems(lines: Vec<Line<'_>>) -> Vec<Line<'_>> {
     let mut separate: Vec<_> = lines
         .iter()

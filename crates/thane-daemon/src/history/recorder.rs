@@ -242,10 +242,9 @@ impl Recorder {
         // Instances that come or go with their member need no entry.
         let is_with_member = match kind {
             Some(Kind::Registered) if subject.member != self.own.member => {
-                self.is_loading_slowly
-                    || !self.catalog.freshness().is_loaded()
-                    || instance.node.is_member()
-                        && instance.created.saturating_sub(instance.node.created) < ARRIVAL
+                let is_loading = self.is_loading_slowly || !self.catalog.freshness().is_loaded();
+                let since_arrival = instance.created.saturating_sub(instance.node.created);
+                is_loading || (instance.node.is_member() && since_arrival < ARRIVAL)
             }
             Some(Kind::Deregistered) => {
                 instance.node.is_member() && self.catalog.read().node(&subject.member).is_none()

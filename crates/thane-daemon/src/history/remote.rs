@@ -13,9 +13,9 @@ use thane_wire::rpc::ReadHistory;
 use thane_wire::wire;
 
 use super::entry::{Entry, Kind, Subject};
+use super::excerpt::Excerpt;
 use super::journal::Journal;
 use super::reason::Reason;
-use super::story::Excerpt;
 
 /// How long a request that only adds details waits for each peer.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);

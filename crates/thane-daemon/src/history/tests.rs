@@ -6,11 +6,11 @@ use thane::sync::lock;
 use thane_wire::rpc::{HistoryEntry, ReadHistory};
 
 use super::entry::{Entry, Kind, State, Subject, shorten};
+use super::excerpt::Excerpt;
 use super::file::{self, Writer};
 use super::journal::{BYTES_MAX, Journal, MINUTE};
 use super::reason::{Explanation, Reason};
 use super::remote::end_of_run;
-use super::story::Excerpt;
 
 const HOUR: u64 = 60 * MINUTE;
 
@@ -26,7 +26,9 @@ fn tell(journal: &Journal, about: &str) -> Vec<HistoryEntry> {
         ..ReadHistory::default()
     };
     let excerpt = journal.excerpt("a", &request, 0);
-    excerpt.tell(&request, &Principal::internal()).entries
+    excerpt
+        .into_history(&request, &Principal::internal())
+        .entries
 }
 
 fn instance(member: &str, service: &str) -> Subject {
@@ -282,7 +284,7 @@ fn another_member_resolves_the_id_of_an_instance() {
     };
     let sent = serde_json::to_vec(&journal.excerpt("b", &request, 0)).unwrap();
     let received: Excerpt = serde_json::from_slice(&sent).unwrap();
-    let history = received.tell(&request, &Principal::internal());
+    let history = received.into_history(&request, &Principal::internal());
     assert_eq!(history.entries[0].text, "web on b registered");
 }
 

@@ -45,7 +45,8 @@ impl Operation for ReadHistory {
         let instances = {
             let index = services.catalog().read();
             let found = lock(journal).instances_named(&self.about, &index, viewer);
-            if may_be_instance && found.is_empty() && self.member.is_empty() && may_read_name {
+            let is_unknown = may_be_instance && found.is_empty();
+            if is_unknown && self.member.is_empty() && may_read_name {
                 index.ensure_complete()?;
             }
             found
@@ -74,6 +75,6 @@ impl Operation for ReadHistory {
         };
         remote::add_from_voters(node, &self, &mut excerpt).await;
         excerpt.instances.extend(instances);
-        Ok(excerpt.tell(&self, viewer))
+        Ok(excerpt.into_history(&self, viewer))
     }
 }

@@ -242,7 +242,7 @@ impl Source for Played {
         let journal = Arc::clone(&self.journal);
         self.ask(move |_, about, clock| {
             let excerpt = lock(&journal).excerpt(&about.name, &request, millis(clock.unix_now_ns));
-            Ok(excerpt.tell(&request, &viewer))
+            Ok(excerpt.into_history(&request, &viewer))
         })
     }
 

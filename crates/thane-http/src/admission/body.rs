@@ -46,7 +46,8 @@ impl Admission {
         }
 
         let has_body = size != Some(0);
-        let needs_intake = (is_large || has_body && class.is_ordered()) && class != Class::Restore;
+        let has_ordered_body = has_body && class.is_ordered();
+        let needs_intake = (is_large || has_ordered_body) && class != Class::Restore;
         let mut intake = needs_intake.then(|| {
             // Only a large request can be held back, and so be reported.
             let client = is_large.then(|| principal.describe());

@@ -234,10 +234,9 @@ impl Reception {
     fn delays_later_writes(&self, now: Instant) -> bool {
         match (self.place, self.stage) {
             (Place::Arrived(since), _) => {
-                let is_trickling = self.has_drained_socket && now - since > GRACE;
-                self.paused_for >= GRACE
-                    || is_trickling && self.received < self.size
-                    || self.is_slow(since, now)
+                let is_overdue = now - since > GRACE && self.received < self.size;
+                let is_trickling = self.has_drained_socket && is_overdue;
+                self.paused_for >= GRACE || is_trickling || self.is_slow(since, now)
             }
             (Place::Held, Stage::Fast(since)) => {
                 self.paused_for >= PAUSE_MAX || self.is_slow(since, now)

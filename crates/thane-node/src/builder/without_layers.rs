@@ -10,7 +10,7 @@ use thane_core::{Config, Seed};
 
 use super::Builder;
 use crate::driver::events::Events;
-use crate::driver::{self, Admission, Files, Registry, Transport};
+use crate::driver::{self, AdmissionState, Files, Registry, Transport};
 use crate::error::StartError;
 use crate::node::Node;
 use crate::recorded_node::RecordedNode;
@@ -49,7 +49,7 @@ pub(super) fn start(
     transport: Transport,
     files: Files,
 ) -> Result<(Node, Events), StartError> {
-    let registry = Registry::new(core.host.clone(), Admission::default());
+    let registry = Registry::new(core.host.clone(), AdmissionState::default());
     let (inner, events, driver) = driver::prepare(core, transport, None, files, None, registry)?;
     tokio::spawn(driver);
     Ok((Node { inner }, events))

@@ -17,7 +17,7 @@ use crate::sync::lock;
 
 /// The driver keeps this current. Reading it takes no lock while the node is admitted.
 #[derive(Debug, Default)]
-pub(crate) struct Admission {
+pub(crate) struct AdmissionState {
     /// `None` while identities are off.
     pub(crate) credential: Option<Arc<Credential>>,
     requires_identities: AtomicBool,
@@ -29,7 +29,7 @@ pub(crate) struct Admission {
     latest: Mutex<Option<Exclusion>>,
 }
 
-impl Admission {
+impl AdmissionState {
     #[cfg(feature = "layers")]
     pub(crate) fn new(credential: Credential, mode: Mode) -> Self {
         let requires_identities = AtomicBool::new(mode == Mode::Required);

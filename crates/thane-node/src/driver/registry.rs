@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Admission, Inner};
+use super::{AdmissionState, Inner};
 use crate::host::Host;
 
 /// Receives the notifications of one built-in layer. Its methods run on the driver's task, so they
@@ -50,7 +50,7 @@ pub(crate) struct Registry {
     /// Zero on the node's clock.
     pub(crate) start: Instant,
     pub(crate) host: Host,
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) admission: Arc<AdmissionState>,
     #[cfg(feature = "layers")]
     pub(crate) pacer: Arc<crate::write_pacer::WritePacer>,
     pub(super) features: Features,
@@ -59,7 +59,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(host: Host, admission: Admission) -> Self {
+    pub(crate) fn new(host: Host, admission: AdmissionState) -> Self {
         let admission = Arc::new(admission);
         Self {
             start: Instant::now(),

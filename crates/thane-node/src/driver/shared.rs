@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::events::Hub;
 use super::registry::Features;
-use super::{Admission, Command, IoCounters};
+use super::{AdmissionState, Command, IoCounters};
 use crate::address_watch::Addresses;
 use crate::host::Host;
 use crate::resolve::Resolver;
@@ -49,7 +49,7 @@ pub(crate) struct Inner {
     /// queries.
     pub(crate) user_event_turn: Mutex<()>,
     pub(crate) query_turn: Mutex<()>,
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) admission: Arc<AdmissionState>,
     /// Whether the latest disk write of any built-in layer has failed.
     pub(crate) is_disk_behind: Arc<AtomicBool>,
     pub(crate) disk_timer: Arc<crate::disk_writer::WriteTimer>,

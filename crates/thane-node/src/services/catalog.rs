@@ -5,7 +5,7 @@
 
 mod feed;
 mod index;
-mod port_test;
+mod service_ports;
 mod slots;
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use self::feed::Feed;
 use self::index::Applied;
 pub use self::index::{Index, Instance, InstanceEvent, MEMBER_CHECK, Node};
 use self::slots::Slots;
-use crate::driver::{Admission, Registry};
+use crate::driver::{AdmissionState, Registry};
 use crate::host::Host;
 use crate::sync::lock;
 use crate::{Error, Freshness, Time, loading};
@@ -61,7 +61,7 @@ pub struct Catalog(Arc<Shared>);
 struct Shared {
     view: View,
     system: Feed,
-    admission: Arc<Admission>,
+    admission: Arc<AdmissionState>,
     host: Host,
     upkeep_needed: Notify,
     /// Time zero of the node's clock. `None` for a catalog without a node.

@@ -76,9 +76,10 @@ async fn read_ahead(
             Ok(read) => read,
             Err(error) => return permit.send(Err(error)),
         };
+        let found_nothing = read.next == read.start.cursor && read.items.is_empty();
         // Without a vector, a read also stops at history that it skips.
-        let is_at_end = read.next == read.start.cursor && read.items.is_empty()
-            || read.start.read.is_some() && is_small(&read.items);
+        let stopped_early = read.start.read.is_some() && is_small(&read.items);
+        let is_at_end = found_nothing || stopped_early;
         from = read.start.clone();
         let runs = group(read.items, &mut from);
         from.cursor = read.next;

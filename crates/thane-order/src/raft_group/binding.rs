@@ -28,12 +28,13 @@ fn has_left(raft: LogId, bound: Option<LogId>, member: &ClusterLog) -> bool {
             bound.recoveries > id.recoveries && bound.tie_break != 0 && id.tie_break != 0;
         // An adopted recovery has more recoveries than the log that has adopted it.
         let is_adopted = member.replaces.contains(&bound);
-        bound.origin != id.origin || is_rival || has_returned || is_adopted
+        let is_replaced = is_rival || has_returned || is_adopted;
+        bound.origin != id.origin || is_replaced
     });
     // With more recoveries, the voter is ahead, and tells its member once it leads.
-    is_other
-        || raft.recoveries < id.recoveries
-        || raft.recoveries == id.recoveries && raft.origin != member.birth
+    let is_older = raft.recoveries < id.recoveries;
+    let is_unrelated = raft.recoveries == id.recoveries && raft.origin != member.birth;
+    is_other || is_older || is_unrelated
 }
 
 impl<M: Member> RaftGroup<M> {

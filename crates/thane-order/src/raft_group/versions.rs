@@ -20,7 +20,7 @@ use crate::types::{LARGE_TRANSACTIONS, Proposal, UNLOGGED_RENEWALS, VoterRespons
 /// How long a voter may take to report its version.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a leader relies on the voters' versions before it checks them again.
-const ADMISSION_TTL: Duration = Duration::from_secs(30);
+const CHECK_TTL: Duration = Duration::from_secs(30);
 /// How long a renewal waits for a leader's first check of the voters, before it uses the log.
 const FIRST_CHECK_WAIT: Duration = Duration::from_millis(100);
 
@@ -37,7 +37,7 @@ pub(super) enum Support {
 
 /// When all voters were last confirmed to support large transactions.
 #[derive(Debug, Default)]
-pub(super) struct Admission(Mutex<Option<Instant>>);
+pub(super) struct LargeTransactions(Mutex<Option<Instant>>);
 
 /// The last check of whether all voters support [`UNLOGGED_RENEWALS`].
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ impl<M: Member> RaftGroup<M> {
         } = &self.unlogged_renewals;
         let is_due = {
             let mut started = lock(started);
-            started.take_if(|at| at.elapsed() >= ADMISSION_TTL);
+            started.take_if(|at| at.elapsed() >= CHECK_TTL);
             let is_due = started.is_none();
             started.get_or_insert_with(Instant::now);
             is_due
@@ -100,9 +100,9 @@ impl<M: Member> RaftGroup<M> {
         if let Some(answer) = self.cannot_lead() {
             return respond(answer.encode());
         }
-        if lock(&self.admission.0).is_none_or(|checked| checked.elapsed() >= ADMISSION_TTL) {
+        if lock(&self.large_transactions.0).is_none_or(|checked| checked.elapsed() >= CHECK_TTL) {
             match self.support_for(LARGE_TRANSACTIONS).await {
-                Support::Complete => *lock(&self.admission.0) = Some(Instant::now()),
+                Support::Complete => *lock(&self.large_transactions.0) = Some(Instant::now()),
                 Support::MissingOn(_) => return self.offer(proposal, IsFor::Keys, respond),
                 Support::Unknown => return respond(Answer::Busy.encode()),
             }

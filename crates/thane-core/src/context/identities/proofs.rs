@@ -7,14 +7,14 @@ use super::Identities;
 use crate::context::Context;
 use crate::membership::capabilities::Capabilities;
 use crate::trust::announcement::Proof;
-use crate::trust::credential::Admission;
+use crate::trust::credential::AdmissionGrant;
 use crate::trust::grant::Role;
 use crate::util::member_id::MemberId;
 
 impl Identities {
     /// Returns whether the token has signed this name and key. A signature that is already known is
     /// not verified again.
-    pub(crate) fn is_admitted(&self, name: &str, admission: &Admission) -> bool {
+    pub(crate) fn is_admitted(&self, name: &str, admission: &AdmissionGrant) -> bool {
         self.proofs
             .get(name)
             .is_some_and(|known| known.admission == *admission)

@@ -226,7 +226,8 @@ impl Cells {
         // After a session, only the next comparison returns the stream to the source's cells layer. A
         // difference that both sides have failed to remove waits for the next visit.
         let is_due = |it: &Subscription| {
-            it.offered != digests || it.is_outdated || it.differences > 0 && it.stalemate.1 < 2
+            let may_converge = it.differences > 0 && it.stalemate.1 < 2;
+            it.offered != digests || it.is_outdated || may_converge
         };
         let due = self.subscriptions.all.iter().filter(|(_, it)| is_due(it));
         for addr in due.map(|(addr, _)| *addr).collect::<Vec<_>>() {

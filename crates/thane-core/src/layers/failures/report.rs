@@ -161,7 +161,8 @@ impl Failure {
                 .is_some_and(|it| it.source.is_some());
         let is_gone = age > cx.config.reconnect_timeout
             || cx.inherited.is_removed(&self.name, self.status_ltime);
-        if !is_valid || is_known || is_gone || cx.inherited.failures.len() >= FAILURES_MAX {
+        let is_news = is_valid && !is_known && !is_gone;
+        if !is_news || cx.inherited.failures.len() >= FAILURES_MAX {
             return;
         }
 

@@ -461,7 +461,8 @@ impl Judge {
     fn has_exhausted_peers(&self, cx: &LayerContext<'_>, judged: Judged, reach: Reach) -> bool {
         let exhausted = &self.exhausted;
         // A minority ends up stale anyway, so it need not wait until the other side has failed.
-        let is_lost = |name| reach == Reach::Minority && cx.cx.roll_call.unreached.contains(name);
+        let is_lost =
+            |name| reach == Reach::Minority && cx.cx.partition_check.unreached.contains(name);
         // A slower seed may yet lead to the members that have the data.
         !exhausted.is_empty()
             && !is_searching(cx, judged)
@@ -474,7 +475,7 @@ impl Judge {
     fn reach(&self, cx: &mut LayerContext<'_>, judged: Judged) -> Reach {
         let lost = lost_together(&cx.peer_failures());
         if cx.peers().next().is_some() {
-            let unreached = cx.cx.roll_call.unreached.clone();
+            let unreached = cx.cx.partition_check.unreached.clone();
             let is_minority = (lost > 0 || !unreached.is_empty())
                 && !has_majority_with(self.quorum(cx, &unreached), cx, lost, &unreached);
             return if is_minority {

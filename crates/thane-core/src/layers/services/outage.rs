@@ -3,14 +3,14 @@
 //!
 //! A silent failure counts only once this node has evidence that it still reaches the majority.
 //! Until then, the member is *lost*, and lookups may fall back on its last known services. While
-//! the [roll call](crate::context::roll_call) or the first [port test](super::port_test) is
+//! the [partition check](crate::context::partition_check) or the first [port test](super::service_ports) is
 //! running, lookups stay as they are, so that they change in one step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::port_test::{PortTestResult, PortTests};
+use super::service_ports::{PortTestResult, PortTests};
 use crate::api::event::{Cause, Event};
 use crate::api::member::{State, Status};
 use crate::layer::LayerContext;
@@ -66,7 +66,7 @@ impl Contact {
         {
             if entry.state == State::Suspect
                 || cx.is_unreachable(&entry.name)
-                || cx.cx.roll_call.unreached.contains(&entry.name)
+                || cx.cx.partition_check.unreached.contains(&entry.name)
             {
                 silent.insert(Arc::clone(&entry.name));
             } else if entry.answered().is_some_and(|answer| answer.at > since) {
@@ -122,18 +122,18 @@ impl Outage {
         if self.crashed.contains_key(name) || self.stopping.contains(name) {
             return Standing::Silent;
         }
-        let roll_call = &cx.cx.roll_call;
+        let partition_check = &cx.cx.partition_check;
         let is_out_of_reach =
             self.contact == Contact::Isolated && cx.is_live(name) && *name != *cx.own_name();
         if !(is_out_of_reach
             || self.lost.contains(name)
             || cx.is_unreachable(name)
-            || roll_call.unreached.contains(name))
+            || partition_check.unreached.contains(name))
         {
             return Standing::Certain;
         }
         let result = self.port_tests.as_ref().map(|tests| tests.result);
-        let is_undecided = roll_call.is_running() || result == Some(None);
+        let is_undecided = partition_check.is_running() || result == Some(None);
         if result == Some(Some(PortTestResult::Open)) || is_undecided && !silent.contains(name) {
             Standing::Presumed
         } else {
@@ -210,7 +210,7 @@ impl Outage {
     /// is needed.
     pub(super) fn review(&mut self, cx: &mut LayerContext<'_>) -> bool {
         self.crashed.retain(|_, until| cx.now() < *until);
-        if cx.cx.roll_call.is_running() {
+        if cx.cx.partition_check.is_running() {
             return true;
         }
 
@@ -231,7 +231,7 @@ impl Outage {
 
     fn review_port_tests(&mut self, cx: &mut LayerContext<'_>) {
         let now = cx.now();
-        let unreached = cx.cx.roll_call.unreached.clone();
+        let unreached = cx.cx.partition_check.unreached.clone();
         let misses_members = !self.lost.is_empty() || !unreached.is_empty();
         if misses_members && !has_majority(cx, self.lost.len(), &unreached) {
             let tests = self.port_tests.get_or_insert(PortTests::new(now));
@@ -296,7 +296,7 @@ fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
     missing
         >= cx
             .live()
-            .saturating_sub(cx.cx.roll_call.unreached.len())
+            .saturating_sub(cx.cx.partition_check.unreached.len())
             .max(1)
         && cx.now().since_start() < cx.config().reconnect_timeout
         && Quorum::find(cx) != Quorum::Alive
@@ -306,7 +306,7 @@ fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
 fn is_missing(cx: &LayerContext<'_>, name: &str) -> bool {
     let table = &cx.cx.table;
     !cx.cx.is_listed(name)
-        || cx.cx.roll_call.unreached.contains(name)
+        || cx.cx.partition_check.unreached.contains(name)
         || table
             .find(name)
             .is_some_and(|id| table[id].status == Some(Status::Failed))

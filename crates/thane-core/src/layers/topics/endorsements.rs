@@ -20,7 +20,7 @@ use super::keys::{Claim, MemberKey, PublicKey, Signed, Trust};
 use super::limits::TURN_ENDORSEMENTS_MAX;
 use super::messages::Packet;
 use crate::layer::LayerContext;
-use crate::trust::credential::{Admission, Identity};
+use crate::trust::credential::{AdmissionGrant, Identity};
 use crate::trust::directory::Directory;
 use crate::trust::grant::{Admitted, Role};
 use crate::trust::signature::{Label, Signature, is_signed};
@@ -33,7 +33,7 @@ pub(crate) struct Endorsement {
     /// When the key was created, in milliseconds since the Unix epoch.
     pub(super) made: u64,
     by: Arc<str>,
-    admission: Admission,
+    admission: AdmissionGrant,
     signature: Signature,
 }
 
@@ -73,7 +73,12 @@ impl Endorsement {
     }
 }
 
-fn may_endorse(cx: &LayerContext<'_>, by: &str, admission: &Admission, publisher: &str) -> bool {
+fn may_endorse(
+    cx: &LayerContext<'_>,
+    by: &str,
+    admission: &AdmissionGrant,
+    publisher: &str,
+) -> bool {
     if is_authority(publisher) {
         cx.role_by(by, admission) == Some(Role::Voter)
     } else {

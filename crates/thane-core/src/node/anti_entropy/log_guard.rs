@@ -174,12 +174,12 @@ impl Node {
     /// A peer that has just restarted cannot tell a copy that its original is running, so a node that
     /// has moved checks its former address itself.
     pub(in crate::node) fn check_former_address(&mut self, peer: SocketAddr, remote: &PushPull) {
-        if let Some(former) = self.arrival.former_addr()
-            && self.cx.log.own.is_some()
-            && remote.header.nodes == 1
-            && self.rejoin.knew_member_at(peer)
-            && !self.detector.has_taken_name()
-        {
+        let Some(former) = self.arrival.former_addr() else {
+            return;
+        };
+        let has_peer_restarted = remote.header.nodes == 1 && self.rejoin.knew_member_at(peer);
+        let may_be_copy = self.cx.log.own.is_some() && !self.detector.has_taken_name();
+        if has_peer_restarted && may_be_copy {
             let holder = Holder::new(former, self.detector.own_incarnation, None);
             self.cx.log.withholds_data |= self.detector.name_is_held(&mut self.cx, holder);
         }
@@ -356,17 +356,17 @@ impl Node {
         let has_voter = self.anti_entropy.raft_log(&self.cx, &self.layers).is_some();
         self.anti_entropy
             .admit_raft_log(&mut self.cx, &self.layers, remote)?;
-        dialed.map(|addr| self.cx.log.refusals.remove(&addr));
+        if let Some(addr) = dialed {
+            self.cx.log.refusals.remove(&addr);
+        }
+        let may_follow = is_trusted && dialed.is_some() && !has_voter;
         match (trailer.sender, trailer.log.zip(self.cluster_log())) {
             (Some((peer, _)), _) if is_trusted || fits_voters(&self.layers, &peer.log) => {
                 self.update_log_and_history(peer.log, &trailer.history.unwrap_or_default());
             }
             // An earlier release has rebuilt the cluster.
             (None, Some((theirs, own)))
-                if is_trusted
-                    && dialed.is_some()
-                    && !has_voter
-                    && LogId::of_raft(theirs.id).origin != own.birth =>
+                if may_follow && LogId::of_raft(theirs.id).origin != own.birth =>
             {
                 self.cx.log.set(None);
             }

@@ -124,7 +124,7 @@ impl FailureDetector {
         cx.mark_queue.queue(message, None, None);
         cx.spread_urgently();
         if cause != Cause::Stopping {
-            cx.start_roll_call(id);
+            cx.check_for_partition(id);
         }
         let mark = Mark {
             incarnation: report.incarnation,

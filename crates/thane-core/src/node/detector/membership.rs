@@ -491,7 +491,7 @@ impl FailureDetector {
         }
         Self::clear_suspicion(cx, id);
         if cx.config.detector.silent_witnesses && !cause.is_proof() && dead.node != dead.from {
-            cx.start_roll_call(id);
+            cx.check_for_partition(id);
         }
         let is_crash = cause.is_proof() && cx.observes();
         Self::gossip_dead(
@@ -611,7 +611,7 @@ impl FailureDetector {
         self.end_verification(cx, id);
         self.observation.forget(cx, id);
         cx.unmark(id);
-        cx.roll_call.unreached.remove(&name);
+        cx.partition_check.unreached.remove(&name);
     }
 }
 

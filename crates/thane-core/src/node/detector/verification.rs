@@ -202,7 +202,7 @@ impl FailureDetector {
     /// failed with it. On a slow line, that would only add to the queue.
     pub(super) fn verify_probed(&mut self, cx: &mut Context, name: &str) {
         if let Some(id) = cx.table.find(name) {
-            cx.start_roll_call(id);
+            cx.check_for_partition(id);
         }
         let has_room = cx.observes() && self.verifications.len() < VERIFICATIONS_MAX;
         let target = cx
@@ -252,7 +252,7 @@ impl FailureDetector {
             return;
         };
         if rounds.started > 0 {
-            cx.start_roll_call(id);
+            cx.check_for_partition(id);
             // The subject's other observers may have failed with it, or be behind the same broken
             // link.
             if rounds.witnesses.len() >= WITNESSES_MAX {

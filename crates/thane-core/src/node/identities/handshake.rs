@@ -19,7 +19,7 @@ use crate::context::streams::{Purpose, Stream};
 use crate::layer::registry::Layers;
 use crate::node::identities::Gatekeeper;
 use crate::node::{Node, StreamFailure};
-use crate::trust::credential::{Admission, TokenRecord};
+use crate::trust::credential::{AdmissionGrant, TokenRecord};
 use crate::trust::limits::PAGE_RECORDS_MAX;
 use crate::trust::record::Record;
 use crate::trust::signature::PublicKey;
@@ -295,7 +295,7 @@ fn authenticate(
         .as_ref()
         .and_then(TokenRecord::of)
         .ok_or(Refusal::Malformed)?;
-    let admission = Admission {
+    let admission = AdmissionGrant {
         key,
         token: token.id,
         signature: greeting.signature,

@@ -12,7 +12,7 @@ use crate::context::identities::{Identities, LastRefusal};
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::node::Node;
-use crate::trust::credential::{Admission, Credential};
+use crate::trust::credential::{AdmissionGrant, Credential};
 #[cfg(feature = "layers")]
 use crate::trust::directory::Directory;
 use crate::trust::grant::{Grant, Role};
@@ -210,7 +210,7 @@ fn standing(identities: &Identities, entry: &Entry) -> Standing {
             Standing::Missing
         };
     };
-    let Admission { key, token, .. } = proof.admission;
+    let AdmissionGrant { key, token, .. } = proof.admission;
     match identities.directory.role(&entry.name, &proof.admission) {
         Ok(role) => Standing::Valid { key, token, role },
         Err(reason) => Standing::Refused { key, token, reason },

@@ -38,12 +38,13 @@ impl Selected {
                 prefixes,
                 principal,
             } => {
+                let is_selected = |key: &str| {
+                    let has_prefix = prefixes.iter().any(|prefix| key.starts_with(prefix));
+                    keys.contains(key) || (has_prefix && principal.sees(Kind::Key, key))
+                };
                 while let KvEvent::Put(Entry { key, .. }) | KvEvent::Deleted(key) =
                     watch.next_event().await.ok_or(CommandError::Stopped)?
-                    && !keys.contains(&*key)
-                    && !prefixes
-                        .iter()
-                        .any(|prefix| key.starts_with(prefix) && principal.sees(Kind::Key, &key))
+                    && !is_selected(&key)
                 {
                     consume_budget().await;
                 }

@@ -13,7 +13,7 @@ use thane_core::{
 
 use super::topic_budget;
 use crate::access::Access;
-use crate::driver::Admission;
+use crate::driver::AdmissionState;
 use crate::error::StartError;
 use crate::recorded_node::RecordedNode;
 use crate::recorder::Opened;
@@ -33,7 +33,7 @@ pub(in crate::builder) struct Restored {
     pub(super) tests_ports: bool,
     pub(super) operator: Option<operator::View>,
     pub(super) storage: Option<Box<dyn Storage>>,
-    pub(super) identity: Option<(Admission, Tls)>,
+    pub(super) identity: Option<(AdmissionState, Tls)>,
 }
 
 impl Builder {
@@ -147,7 +147,7 @@ fn load_identity(
     startup: &mut Startup,
     settings: &identity::Settings,
     name: &str,
-) -> Result<Option<(Admission, Tls)>, StartError> {
+) -> Result<Option<(AdmissionState, Tls)>, StartError> {
     let mode = settings.mode;
     let failed = |problem| StartError::Identity { problem };
     if mode == Mode::Off {
@@ -160,7 +160,7 @@ fn load_identity(
     }
     let identity = settings.load(name)?;
     let tls = Tls::new(identity.seed()).map_err(|error| failed(error.to_string()))?;
-    let admission = Admission::new(identity.credential().clone(), mode);
+    let admission = AdmissionState::new(identity.credential().clone(), mode);
     startup.identity = Some((identity, mode));
     Ok(Some((admission, tls)))
 }

@@ -37,10 +37,9 @@ impl Follower {
 
     /// Whether polls are suspended. Each failure cancels the poll, which costs a new connection.
     pub(super) fn only_confirms(&self) -> bool {
-        self.failures.rounds > 0
-            && self.waiting_since.is_none()
-            && self.stuck_since.is_none()
-            && self.download.is_none()
+        let needs_changes =
+            self.waiting_since.is_some() || self.stuck_since.is_some() || self.download.is_some();
+        self.failures.rounds > 0 && !needs_changes
     }
 
     /// Ends the long pauses of an outage, because a request is waiting for the replica to load.

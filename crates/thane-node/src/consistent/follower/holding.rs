@@ -133,9 +133,9 @@ impl Follower {
             Holding::Replacing(_) => true,
             Holding::Full => false,
         };
-        self.stale_until.is_some_and(|until| now < until)
-            && self.failures.rounds > 0
-            && (is_loading || self.current_as_of.is_none())
+        let has_stale_reader = self.stale_until.is_some_and(|until| now < until);
+        let lacks_contents = is_loading || self.current_as_of.is_none();
+        has_stale_reader && lacks_contents && self.failures.rounds > 0
     }
 
     /// Like [`Follower::expect`]. A partial replica also asks for the outcome of the command.
@@ -246,7 +246,8 @@ impl Follower {
         self.end_poll(Some(assurance), now);
         // The next write or read would replace a held poll at once.
         let is_behind = self.replica.revision() < self.wanted_revision;
-        if now < self.active_until && !is_urgent && !is_behind && !self.replica.is_watched() {
+        let is_awaited = is_urgent || is_behind || self.replica.is_watched();
+        if now < self.active_until && !is_awaited {
             self.next_poll = Some(now + POLL_GAP);
         }
     }

@@ -105,12 +105,10 @@ wire! {
 impl Excerpt {
     /// Whether the replica would change in more than its revision.
     pub const fn has_changes(&self) -> bool {
-        self.is_reset
-            || self.delays.is_some()
-            || self.cut.is_some()
-            || !self.outcomes.is_empty()
-            || !self.groups.is_empty()
-            || !self.ranges.is_empty()
+        let changes_holdings = self.is_reset || self.cut.is_some();
+        let changes_contents =
+            self.delays.is_some() || !self.groups.is_empty() || !self.ranges.is_empty();
+        changes_holdings || changes_contents || !self.outcomes.is_empty()
     }
 
     /// Encodes a response.

@@ -49,12 +49,27 @@ enum Load {
 }
 
 const LOADS: [(&str, Load); 8] = [
-    ("messages, one client", Load::Writes(Work::Publish, Clients::OneAtLeader)),
-    ("messages, many clients", Load::Writes(Work::Publish, Clients::Separate(MANY))),
+    (
+        "messages, one client",
+        Load::Writes(Work::Publish, Clients::OneAtLeader),
+    ),
+    (
+        "messages, many clients",
+        Load::Writes(Work::Publish, Clients::Separate(MANY)),
+    ),
     ("batches of 1 kB messages", Load::Batches),
-    ("puts, one client", Load::Writes(Work::Put, Clients::OneAtLeader)),
-    ("puts, many clients", Load::Writes(Work::Put, Clients::Separate(MANY))),
-    ("puts over HTTP", Load::Writes(Work::HttpPut, Clients::Separate(MANY))),
+    (
+        "puts, one client",
+        Load::Writes(Work::Put, Clients::OneAtLeader),
+    ),
+    (
+        "puts, many clients",
+        Load::Writes(Work::Put, Clients::Separate(MANY)),
+    ),
+    (
+        "puts over HTTP",
+        Load::Writes(Work::HttpPut, Clients::Separate(MANY)),
+    ),
     ("locks", Load::Writes(Work::Lock, Clients::Separate(MANY))),
     ("reads over HTTP", Load::Reads),
 ];
@@ -64,11 +79,17 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let turns: usize = arguments.value("--turns", 5)?;
     let at_most: f64 = arguments.value("--at-most", 1.1)?;
     let new = arguments.value("--program", String::new())?;
-    let old = arguments.word().context("name the binary to compare with")?;
+    let old = arguments
+        .word()
+        .context("name the binary to compare with")?;
     arguments.finish()?;
     let programs = [program(&old)?, program(&new)?];
 
-    println!("==> {} (new) against {} (old)", programs[1].display(), programs[0].display());
+    println!(
+        "==> {} (new) against {} (old)",
+        programs[1].display(),
+        programs[0].display()
+    );
     let mut ratios = runtime()?.block_on(under_load(&programs, turns.max(1), time))?;
     ratios.extend(idle(&programs)?);
     let worst = ratios.into_iter().fold(0.0, f64::max);
@@ -98,7 +119,10 @@ impl Cluster {
         let mut herd = Herd::start_with(&[program; VOTERS + 1], place, None, Some(flags))?;
         herd.wait_for_all(PATIENCE)?;
         create(&mut Link::wait_for(place.ip(0)).await?, &[]).await?;
-        Ok(Self { herd, _folders: folders })
+        Ok(Self {
+            herd,
+            _folders: folders,
+        })
     }
 
     async fn measure(&self, what: Load, time: Duration) -> Result<Sample> {
@@ -111,14 +135,19 @@ impl Cluster {
         let Rate { each_second, .. } = apply(what, &agents, time).await?;
         let used = cpu_time(pids(&self.herd))?.saturating_sub(before);
         let cores = used.div_duration_f64(since.elapsed());
-        Ok(Sample { each_second, cost: cores * 1e6 / each_second })
+        Ok(Sample {
+            each_second,
+            cost: cores * 1e6 / each_second,
+        })
     }
 }
 
 /// The first agent is the leader, and the last is not a voter.
 async fn apply(what: Load, agents: &[Ipv4Addr], time: Duration) -> Result<Rate> {
     match what {
-        Load::Writes(work, clients) => on_thane(work, clients.connections(&agents[..VOTERS]), time).await,
+        Load::Writes(work, clients) => {
+            on_thane(work, clients.connections(&agents[..VOTERS]), time).await
+        }
         Load::Batches => load(vec![BatchClient(Pipe::to(agents[0]).await?)], time).await,
         Load::Reads => reads::measure(agents[VOTERS], MANY, time).await,
     }
@@ -127,7 +156,10 @@ async fn apply(what: Load, agents: &[Ipv4Addr], time: Duration) -> Result<Rate> 
 /// Prints a row for each load, and returns the ratios of their costs.
 async fn under_load([old, new]: &[PathBuf; 2], turns: usize, time: Duration) -> Result<Vec<f64>> {
     let clusters = [Cluster::start(old, 0).await?, Cluster::start(new, 1).await?];
-    println!("    {:<28}{:>25}{:>25}", "", "µs of CPU for each", "requests per second");
+    println!(
+        "    {:<28}{:>25}{:>25}",
+        "", "µs of CPU for each", "requests per second"
+    );
     let heading = format!("{:>9}{:>9}{:>7}", "old", "new", "ratio");
     println!("    {:<28}{heading}{heading}", "");
     let mut ratios = Vec::new();
@@ -139,8 +171,12 @@ async fn under_load([old, new]: &[PathBuf; 2], turns: usize, time: Duration) -> 
                 samples[side].push(clusters[side].measure(what, time).await?);
             }
         }
-        let costs = samples.each_ref().map(|own| median(own.iter().map(|it| it.cost)));
-        let rates = samples.each_ref().map(|own| median(own.iter().map(|it| it.each_second)));
+        let costs = samples
+            .each_ref()
+            .map(|own| median(own.iter().map(|it| it.cost)));
+        let rates = samples
+            .each_ref()
+            .map(|own| median(own.iter().map(|it| it.each_second)));
         println!("    {name:<28}{}{}", columns(costs), columns(rates));
         ratios.push(ratio(costs));
     }
@@ -156,7 +192,10 @@ fn idle([old, new]: &[PathBuf; 2]) -> Result<[f64; 2]> {
     };
     let herds = [start(old, 2)?, start(new, 3)?];
     thread::sleep(SETTLE);
-    let before = [precise_cpu_time(pids(&herds[0]))?, precise_cpu_time(pids(&herds[1]))?];
+    let before = [
+        precise_cpu_time(pids(&herds[0]))?,
+        precise_cpu_time(pids(&herds[1]))?,
+    ];
     thread::sleep(IDLE_TIME);
 
     let mut times = [0.0; 2];
@@ -168,7 +207,11 @@ fn idle([old, new]: &[PathBuf; 2]) -> Result<[f64; 2]> {
         sizes[side] = median(own.into_iter().map(|kib| kib as f64));
     }
     println!("    {:<28}{}", "idle, µs of CPU a second", columns(times));
-    println!("    {:<28}{}", "idle, KiB of private memory", columns(sizes));
+    println!(
+        "    {:<28}{}",
+        "idle, KiB of private memory",
+        columns(sizes)
+    );
     Ok([ratio(times), ratio(sizes)])
 }
 

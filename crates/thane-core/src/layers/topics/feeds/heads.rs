@@ -146,9 +146,10 @@ impl Topics {
         let is_large = batch.whole.len() > OFFER_THRESHOLD_BYTES;
         let is_automatic =
             topic.settings.stop.is_none() && topic.settings.start != Start::Optimistic;
-        let is_busy = is_own && topic.burst.add(now) && is_automatic;
-        let needs_feed =
-            (is_busy || is_own && is_large) && self.feeds.count_peers(cx).with_feeds > 0;
+        let is_in_burst = if is_own { topic.burst.add(now) } else { false };
+        let is_busy = is_in_burst && is_automatic;
+        let outgrows_gossip = is_own && (is_busy || is_large);
+        let needs_feed = outgrows_gossip && self.feeds.count_peers(cx).with_feeds > 0;
 
         if (needs_feed || self.feeds.flows.contains_key(&id))
             && let Some(flow) = self.feeds.activate(&id, now)

@@ -16,17 +16,22 @@ use crate::layers::topics::log::{Backlog, LINGER};
 use crate::layers::topics::settings::Keep;
 use crate::util::time::Time;
 
-/// A follower is left behind if the fastest one is this many times as fast.
+/// A follower is left behind if the fastest one is this many times as fast. Similar hosts differ by
+/// less under load, whereas a slow line differs by far more.
 const SLOW_FACTOR: f64 = 4.0;
 /// How long a follower must have been busy before its rate counts. Shorter pauses cost no message.
 const EVIDENCE: Duration = Duration::from_secs(1);
-/// Time without progress after which a follower is left behind: if others are moving, and if not.
+/// Time without progress after which a follower is left behind while others are moving. It outlasts a
+/// few of TCP's retransmissions.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The same if no follower is moving. The cause is then more likely on this side, so it waits longer.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// How long members get to find a source, and how long a publisher waits for its first follower.
+/// How long members get to find a source: an announcement by gossip, and then a handshake.
 const GRACE: Duration = Duration::from_secs(1);
+/// How long a publisher waits for its first follower. Until then, no other member has its messages.
 const LONE_GRACE: Duration = Duration::from_secs(3);
-/// The rate in bytes per second that is assumed until a higher one has been measured.
+/// The rate in bytes per second that is assumed until a higher one has been measured, so that a new
+/// follower is allowed some backlog.
 const RATE_MIN: f64 = 32_768.0;
 /// A waiting publisher resumes once the followers have made this much progress. It then sends a
 /// burst, which shows how much faster the other followers are.
@@ -57,6 +62,7 @@ impl Meter {
             self.busy += now.since(self.updated_at).min(4 * STALL_MAX);
         }
         self.updated_at = now;
+        // Forgets the oldest fifth of the time, and of the bytes, so that the rate is a recent one.
         while self.busy > EVIDENCE + EVIDENCE / 4 {
             self.busy -= EVIDENCE / 4;
             self.bytes *= 0.8;
@@ -133,11 +139,11 @@ impl Pace {
 
     fn must_wait(&mut self, backlog: u64, limit: u64, rate: f64) -> bool {
         let step = bytes_in(RESUME_AFTER, rate).min(limit / 2);
-        if self
+        let has_drained = self
             .resume_at
-            .take_if(|at| backlog <= (*at).max(limit - step))
-            .is_some()
-        {
+            .is_some_and(|at| backlog <= at.max(limit - step));
+        if has_drained {
+            self.resume_at = None;
             self.ceiling = backlog + step / 2;
         } else if backlog <= limit {
             self.ceiling = 0;
@@ -176,7 +182,10 @@ impl Feeds {
             let meter = connection.lanes.get(&id.topic)?.meter.at(now);
             // The followers of a relay that has stalled go elsewhere.
             let is_silent = now.since(connection.heard_at) >= URGENCY;
-            (now.since(meter.moved_at) < STALL_MAX).then(|| Awaited {
+            let pause = now.since(meter.moved_at);
+            let is_measured = meter.busy >= EVIDENCE;
+            let is_unproven = follower.is_late && !is_measured;
+            (pause < STALL_MAX).then(|| Awaited {
                 stream,
                 number: if is_silent {
                     follower.own
@@ -184,9 +193,8 @@ impl Feeds {
                     follower.slowest
                 },
                 rate: meter.rate(),
-                is_measured: meter.busy >= EVIDENCE,
-                is_doubtful: follower.is_late && meter.busy < EVIDENCE
-                    || now.since(meter.moved_at) >= PAUSE_MAX,
+                is_measured,
+                is_doubtful: is_unproven || pause >= PAUSE_MAX,
             })
         });
         let mut followers: Vec<_> = responsive.collect();
@@ -203,7 +211,8 @@ impl Feeds {
             .filter(|_| !flow.is_own)
             .map_or(0, |(_, rate)| rate);
         let are_all_slow = rates.sum::<f64>() * SLOW_FACTOR < upstream_rate as f64;
-        followers.retain(|it| !it.is_measured || !are_all_slow && it.rate * SLOW_FACTOR >= best);
+        let is_slow = |it: &Awaited| are_all_slow || it.rate * SLOW_FACTOR < best;
+        followers.retain(|it| !(it.is_measured && is_slow(it)));
         followers
     }
 

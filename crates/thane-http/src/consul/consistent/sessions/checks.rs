@@ -116,7 +116,8 @@ pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
 }
 
 fn has_checks(api: &Weak<Parts>) -> bool {
-    api.upgrade().is_some_and(|api| !Api(api).registry().checks().is_empty())
+    api.upgrade()
+        .is_some_and(|api| !Api(api).registry().checks().is_empty())
 }
 
 /// Ends the sessions that have a check that has failed since `mark`.

@@ -1,126 +1,23 @@
-//! Turns entries into a short story, in which related entries share a line.
+//! Describes each line of the history in a sentence, with a level.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use thane::CollectExt;
-use thane::access::Principal;
 use thane::describe::span;
 use thane_term::format::some_of;
-use thane_wire::rpc::{History, HistoryEntry, ReadHistory};
+use thane_wire::rpc::HistoryEntry;
 
-use super::entry::{Entry, Kind, State, Subject};
+use super::entry::{Entry, Kind, State};
 use super::gaps::Gaps;
-use super::journal::{Journal, MINUTE};
-use super::lines::{group, separate_problems};
 use super::reason::Reason;
 
-/// A line says over how many milliseconds its entries began, if that is at least this many.
+/// A line says over how many milliseconds its entries began, if that is at least this many. Anything
+/// shorter reads as one moment.
 const SPREAD_MIN: u64 = 10_000;
 /// Maximum number of names in a sentence.
 const NAMES_MAX: usize = 5;
 
-/// The entries that a request selects.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Excerpt {
-    pub(super) agent: String,
-    pub(super) now: u64,
-    begins: u64,
-    is_persistent: bool,
-    pub(super) entries: Vec<Entry>,
-    /// The instances that the request names by their ID.
-    #[serde(default)]
-    pub(crate) instances: BTreeSet<Subject>,
-}
-
-impl Journal {
-    pub(crate) fn excerpt(&self, agent: &str, request: &ReadHistory, now: u64) -> Excerpt {
-        let since = now.saturating_sub(request.since_ms);
-        let recent = self.entries.values().filter(|it| {
-            // An end in the future comes from a wrong clock.
-            let end = if it.until > now + MINUTE {
-                it.at
-            } else {
-                it.until
-            };
-            it.state == State::Open || end >= since
-        });
-        let mut entries: Vec<_> = recent.cloned().collect();
-        let instances = self
-            .subjects()
-            .filter(|it| it.has_id(&request.about))
-            .cloned()
-            .collect_set();
-        entries.retain_mut(|entry| entry.narrow_to(&request.about, &instances));
-        Excerpt {
-            agent: agent.to_owned(),
-            now,
-            begins: self.begins,
-            is_persistent: self.is_persistent,
-            entries,
-            instances,
-        }
-    }
-}
-
-impl Excerpt {
-    pub(crate) fn tell(mut self, request: &ReadHistory, reader: &Principal) -> History {
-        reader.take_hidden();
-        self.instances.retain(|it| it.is_readable_by(reader));
-        self.entries.retain_mut(|entry| {
-            entry.kind != Kind::Unknown
-                && (request.all || !entry.is_minor(&self.agent))
-                && entry.redact(reader)
-                && entry.narrow_to(&request.about, &self.instances)
-        });
-        self.entries.sort_by_key(|entry| entry.at);
-
-        let gaps = Gaps::among(&self.entries);
-        let lines = if request.all {
-            self.entries.iter().map(|entry| vec![entry]).collect()
-        } else if request.about.is_empty() {
-            group(&self.entries, &gaps)
-        } else {
-            separate_problems(group(&self.entries, &gaps))
-        };
-        History {
-            entries: lines.iter().map(|line| describe(line, &gaps)).collect(),
-            agent: self.agent,
-            now: self.now,
-            begins: self.begins,
-            is_persistent: self.is_persistent,
-            is_filtered: reader.take_hidden(),
-        }
-    }
-}
-
 impl Entry {
-    /// Keeps what concerns a member, a service or an instance, which includes the gaps in this agent's
-    /// knowledge.
-    fn narrow_to(&mut self, name: &str, instances: &BTreeSet<Subject>) -> bool {
-        let is_host_of = |instance: &Subject| {
-            self.affects.contains(&instance.service)
-                && self.subjects.iter().any(|it| it.member == instance.member)
-        };
-        name.is_empty()
-            || instances.iter().any(is_host_of)
-            || self.is_gap()
-            || self.affects(name)
-            || self.narrow(|it| it.is_named(name) || instances.contains(it))
-    }
-
-    fn is_minor(&self, agent: &str) -> bool {
-        match self.kind {
-            Kind::Started | Kind::Suspected | Kind::Updated | Kind::Forgotten => true,
-            // These became a failure, or a period in which this agent was down.
-            Kind::Unreachable => self.state == State::Removed && self.count == 1,
-            Kind::Left => self.subjects == [Subject::member(agent)],
-            Kind::Leader | Kind::Voters => self.cause.is_empty(),
-            _ => false,
-        }
-    }
-
     pub(super) fn is_routine(&self) -> bool {
         self.level() == "info"
     }
@@ -145,7 +42,7 @@ impl Entry {
     }
 }
 
-fn describe(line: &[&Entry], gaps: &Gaps<'_>) -> HistoryEntry {
+pub(super) fn describe(line: &[&Entry], gaps: &Gaps<'_>) -> HistoryEntry {
     let mut all = line[0].clone();
     all.cause = all.causes();
     for entry in &line[1..] {
