@@ -159,6 +159,16 @@ fn pairs_of(outcome: &Outcome) -> usize {
 }
 
 impl Contents {
+    fn has_too_many_recent(&self) -> bool {
+        self.recent.len() > RECENT_MAX
+            || self.recent_bytes > RECENT_BYTES_MAX
+            || self.recent_pairs > RECENT_PAIRS_MAX
+    }
+
+    fn has_recent_before(&self, time: u64) -> bool {
+        self.recent.len() > RECENT_MIN && self.recent[0].decided.time < time
+    }
+
     fn apply(&mut self, decided: Decided, change: &mut Change) {
         let Decided {
             revision,
@@ -179,8 +189,12 @@ impl Contents {
         for tree in &change.trees[earlier_trees..] {
             self.deleted.record_tree(&tree.prefix, *revision);
         }
-        for key in changed.iter().filter(|key| self.store.get(key).is_none()) {
-            self.deleted.record(key, *revision);
+        // Most commands write one key. Its revision shows that it exists, which saves a lookup.
+        let is_single_write = changed.len() == 1 && self.store.pairs().modified() == *revision;
+        if !is_single_write {
+            for key in changed.iter().filter(|key| self.store.get(key).is_none()) {
+                self.deleted.record(key, *revision);
+            }
         }
         if has_new_sessions {
             self.sessions_changed = *revision;
@@ -196,11 +210,7 @@ impl Contents {
             position,
         });
         self.retains_until.take_if(|until| *until < Instant::now());
-        while self.recent.len() > RECENT_MAX
-            || self.recent_bytes > RECENT_BYTES_MAX
-            || self.recent_pairs > RECENT_PAIRS_MAX
-            || self.recent.len() > RECENT_MIN && self.recent[0].decided.time < expired_before
-        {
+        while self.has_too_many_recent() || self.has_recent_before(expired_before) {
             // Always keep the newest command, however large it is.
             if self.recent.len() == 1 || self.is_retained_for_download() {
                 break;

@@ -13,6 +13,9 @@ use super::Pair;
 /// Maximum number of pairs or subtrees in a node.
 const WIDTH_MAX: usize = if cfg!(test) { 6 } else { 32 };
 
+/// Maximum length of a common prefix that a node copies. It covers the directories of most keys.
+const PREFIX_MAX: usize = if cfg!(test) { 2 } else { 32 };
+
 /// Pairs in key order. Clones are cheap, and later changes do not affect them.
 #[derive(Clone, Default)]
 pub struct Pairs {
@@ -38,11 +41,17 @@ struct Node {
     /// compares these, because each key is a cache miss. They are rebuilt if their number is wrong.
     heads: Vec<u64>,
     common: usize,
+    /// A copy of those common bytes, if they fit, which saves a search another cache miss.
+    prefix: [u8; PREFIX_MAX],
 }
 
 fn head(key: &[u8], common: usize) -> u64 {
-    let rest = key.iter().skip(common).chain(&[0; 8]).take(8);
-    rest.fold(0, |head, byte| head << 8 | u64::from(*byte))
+    let rest = key.get(common..).unwrap_or_default();
+    if let Some(bytes) = rest.first_chunk() {
+        return u64::from_be_bytes(*bytes);
+    }
+    let bytes = rest.iter().zip((0..u64::BITS).step_by(8).rev());
+    bytes.fold(0, |head, (byte, shift)| head | u64::from(*byte) << shift)
 }
 
 impl Node {
@@ -67,6 +76,10 @@ impl Node {
         if count > 0 {
             let ends = self.bound(0).iter().zip(self.bound(count - 1));
             self.common = ends.take_while(|(first, last)| first == last).count();
+            let copied = self.common.min(PREFIX_MAX);
+            let mut prefix = [0; PREFIX_MAX];
+            prefix[..copied].copy_from_slice(&self.bound(0)[..copied]);
+            self.prefix = prefix;
         }
         self.heads = (0..count)
             .map(|at| head(self.bound(at), self.common))
@@ -81,7 +94,10 @@ impl Node {
         let key = key.as_bytes();
         let wanted = head(key, self.common);
         let mut at = self.heads.iter().filter(|head| **head < wanted).count();
-        let common = &self.bound(at.min(self.heads.len() - 1))[..self.common];
+        let common = match self.prefix.get(..self.common) {
+            Some(copy) => copy,
+            None => &self.bound(at.min(self.heads.len() - 1))[..self.common],
+        };
         if !key.starts_with(common) {
             return Err(if key < common { 0 } else { self.heads.len() });
         }
@@ -347,10 +363,9 @@ impl Pairs {
         node.index();
 
         let is_split = upper.width() > 0;
-        if is_split
-            || is_at_end && former.is_none()
-            || former.as_ref().is_some_and(|it| it.modified > modified)
-        {
+        let is_new_last = is_at_end && former.is_none();
+        let lowers_revision = former.as_ref().is_some_and(|it| it.modified > modified);
+        if is_split || is_new_last || lowers_revision {
             self.update(|_| ());
         } else {
             self.summary.len += usize::from(former.is_none());
