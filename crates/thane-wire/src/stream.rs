@@ -591,8 +591,9 @@ impl Codec {
             ""
         };
         // memberlist compresses streams even when that makes them longer.
-        let is_compressed = self.config().compression && !is_better_sent_as_it_is(message);
-        let compressed = is_compressed.then(|| compress::compress(message));
+        let compressed = self
+            .compresses(message)
+            .then(|| compress::compress(message));
         let message = compressed.as_deref().unwrap_or(message);
         let sealed_len = self.envelope_version().sealed_len(message.len());
         let mut out =
@@ -611,6 +612,23 @@ impl Codec {
         let version = self.envelope_version();
         envelope::seal(keyring, version, nonce, &associated, message, &mut out);
         out
+    }
+
+    /// Like [`Codec::seal_stream`], but does not copy a message that needs no change.
+    ///
+    /// # Panics
+    /// As [`Codec::seal_stream`] does.
+    pub fn seal_owned_stream(&self, role: Role, message: Vec<u8>, nonce: [u8; 12]) -> Vec<u8> {
+        let has_label = role == Role::Dialer && !self.config().label.is_empty();
+        if has_label || self.seals() || self.compresses(&message) {
+            self.seal_stream(role, &message, nonce)
+        } else {
+            message
+        }
+    }
+
+    fn compresses(&self, message: &[u8]) -> bool {
+        self.config().compression && !is_better_sent_as_it_is(message)
     }
 }
 

@@ -390,12 +390,24 @@ impl Context {
     }
 
     fn seal_for(&mut self, id: StreamId, role: Role, message: &[u8]) -> Vec<u8> {
-        if let Some(identities) = self.identities.as_ref().filter(|_| self.is_secure(id)) {
-            return identities.codec.seal_stream(role, message, [0; 12]);
-        }
-        let drawn = self.rng.nonce();
-        let nonce = self.nonce(drawn, Sealed::Stream, &[message]);
-        self.codec.seal_stream(role, message, nonce)
+        let (codec, nonce) = self.codec_and_nonce(id, message);
+        codec.seal_stream(role, message, nonce)
+    }
+
+    /// A stream with TLS is not encrypted a second time, so it needs no nonce.
+    fn codec_and_nonce(&mut self, id: StreamId, message: &[u8]) -> (&Codec, [u8; 12]) {
+        let is_secure = self.identities.is_some() && self.is_secure(id);
+        let nonce = if is_secure {
+            [0; 12]
+        } else {
+            let drawn = self.rng.nonce();
+            self.nonce(drawn, Sealed::Stream, &[message])
+        };
+        let secure = self.identities.as_ref().filter(|_| is_secure);
+        (
+            secure.map_or(&self.codec, |identities| &identities.codec),
+            nonce,
+        )
     }
 
     /// Writes member records. Their signatures do not compress, so TLS streams carry them as they
@@ -428,8 +440,10 @@ impl Context {
     pub(crate) fn write_conversation(&mut self, id: StreamId, layer: u8, message: &[u8]) {
         self.rearm(id, self.config.tcp_timeout);
         let framed = encoded(|out| stream::encode_talk(layer, message, out));
+        let (codec, nonce) = self.codec_and_nonce(id, &framed);
         // The label is sent only at the start of a stream.
-        self.write(id, Role::Acceptor, &framed);
+        let bytes = codec.seal_owned_stream(Role::Acceptor, framed, nonce);
+        self.write_sealed(id, bytes.into());
     }
 
     /// Chooses how to exchange state with a member. `may_compare` allows an exchange that begins

@@ -106,9 +106,19 @@ pub(crate) struct Content {
 
 /// The part of a batch that its token covers.
 struct Body {
-    bytes: Vec<u8>,
-    /// The offset at which each message ends.
+    /// Starts with [`Body::HEADER_ROOM`], so that it can become the whole batch without a copy.
+    buffer: Vec<u8>,
+    /// The offset in the buffer at which each message ends.
     payload_ends: Vec<usize>,
+}
+
+impl Body {
+    /// Maximum size of what precedes the body: the headers of an array, and of a byte string.
+    const HEADER_ROOM: usize = 1 + 5;
+
+    fn bytes(&self) -> &[u8] {
+        &self.buffer[Self::HEADER_ROOM..]
+    }
 }
 
 /// The inputs needed to create a token.
@@ -141,7 +151,7 @@ impl BatchHeader {
             causal_deps: Vec::new(),
         };
         let body = MessageBatch::body(&self.id, self.time, &content);
-        MessageBatch::assemble(self.id, self.time, content, &body, &self.proof)
+        MessageBatch::assemble(self.id, self.time, content, body, &self.proof)
     }
 
     pub(crate) fn count(&self) -> u32 {
@@ -204,13 +214,13 @@ impl MessageBatch {
         let body = Self::body(&id, time, &content);
         let proof = match token {
             Token::None => Vec::new(),
-            Token::Hash => sha256::<DIGEST_BYTES>(&body.bytes).to_vec(),
-            Token::Hmac => hmac::sign(&token_key(keyring.primary()?), &body.bytes)
+            Token::Hash => sha256::<DIGEST_BYTES>(body.bytes()).to_vec(),
+            Token::Hmac => hmac::sign(&token_key(keyring.primary()?), body.bytes())
                 .as_ref()
                 .to_vec(),
-            Token::Ed25519 => own_key?.sign(&signed(&id.sender, &body.bytes)).to_vec(),
+            Token::Ed25519 => own_key?.sign(&signed(&id.sender, body.bytes())).to_vec(),
         };
-        Some(Self::assemble(id, time, content, &body, &proof))
+        Some(Self::assemble(id, time, content, body, &proof))
     }
 
     fn body(
@@ -223,10 +233,12 @@ impl MessageBatch {
             origins,
         }: &Content,
     ) -> Body {
-        const TYPICAL_HEADER_BYTES: usize = 192;
+        // The fields around the messages, and a signature.
+        const TYPICAL_HEADER_BYTES: usize = 256;
         let mut bytes = Vec::with_capacity(
             TYPICAL_HEADER_BYTES + payloads.iter().map(Wire::size_hint).sum::<usize>(),
         );
+        bytes.resize(Body::HEADER_ROOM, 0);
         let mut w = Writer::rpc(&mut bytes);
         w.array(if origins.is_empty() { 8 } else { 9 })
             .uint(id.topic);
@@ -256,17 +268,26 @@ impl MessageBatch {
             Origins::write(origins, &mut w);
         }
         Body {
-            bytes,
+            buffer: bytes,
             payload_ends,
         }
     }
 
-    fn assemble(id: BatchId, time: u64, content: Content, body: &Body, proof: &[u8]) -> Self {
-        let mut whole = Vec::with_capacity(body.bytes.len() + proof.len() + 8);
-        Writer::rpc(&mut whole).array(2).bytes(&body.bytes);
-        let offset = whole.len() - body.bytes.len();
-        Writer::rpc(&mut whole).bytes(proof);
-        let whole = Bytes::from(whole);
+    fn assemble(id: BatchId, time: u64, content: Content, body: Body, proof: &[u8]) -> Self {
+        let mut header = Vec::with_capacity(Body::HEADER_ROOM);
+        Writer::rpc(&mut header)
+            .array(2)
+            .bytes_header(body.bytes().len());
+        let start = Body::HEADER_ROOM - header.len();
+        let Body {
+            mut buffer,
+            payload_ends,
+        } = body;
+        buffer[start..Body::HEADER_ROOM].copy_from_slice(&header);
+        Writer::rpc(&mut buffer).bytes(proof);
+        // The memory budget counts only the length.
+        buffer.shrink_to_fit();
+        let buffer = Bytes::from(buffer);
         let Content {
             causal_deps,
             mut payloads,
@@ -274,8 +295,8 @@ impl MessageBatch {
             origins,
         } = content;
         // The history holds each message only once, and does not keep the caller's buffers alive.
-        for (payload, end) in payloads.iter_mut().zip(&body.payload_ends) {
-            *payload = whole.slice(offset + end - payload.len()..offset + end);
+        for (payload, end) in payloads.iter_mut().zip(payload_ends) {
+            *payload = buffer.slice(end - payload.len()..end);
         }
         Self {
             id,
@@ -284,7 +305,7 @@ impl MessageBatch {
             payloads,
             previous_digest,
             origins,
-            whole,
+            whole: buffer.slice(start..),
             age: 0,
         }
     }
