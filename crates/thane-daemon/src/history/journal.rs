@@ -179,7 +179,9 @@ impl Journal {
         }
         let is_same_minute = new.at.abs_diff(earlier.at) <= PRECISION;
         if new.kind.is_change() {
-            return is_same_minute && !self.has_failed_since(earlier);
+            // A stop between two starts must not look like the last word, unless it keeps happening.
+            let hides_order = earlier.splits < SPLITS_MAX && self.has_other_deploy_since(earlier);
+            return is_same_minute && !hides_order && !self.has_failed_since(earlier);
         }
 
         // A failure that follows a deploy must not appear before it.
@@ -198,6 +200,14 @@ impl Journal {
             .into_iter()
             .filter_map(|kind| self.latest(kind, entry.subjects.first()?));
         deploys.any(|deploy| deploy.until > entry.at)
+    }
+
+    /// Whether a deploy was followed by one of another kind, as a registration is by its removal.
+    fn has_other_deploy_since(&self, deploy: &Entry) -> bool {
+        let mut later = Kind::DEPLOYS
+            .into_iter()
+            .filter_map(|kind| self.latest(kind, deploy.subjects.first()?));
+        Kind::DEPLOYS.contains(&deploy.kind) && later.any(|other| other.id > deploy.id)
     }
 
     /// Whether the subject of a change has started to fail a check after it.

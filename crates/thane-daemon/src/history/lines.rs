@@ -71,19 +71,27 @@ pub(super) fn group<'a>(entries: &'a [Entry], gaps: &Gaps<'_>) -> Vec<Line<'a>> 
     let mut lines: Vec<Line<'_>> = Vec::new();
     let mut line_of_topic = BTreeMap::new();
     let mut line_of_subjects = BTreeMap::new();
+    let mut line_of_deploy = BTreeMap::new();
     let mut last_problem = None;
     for entry in entries {
         let topic = Topic::of(entry, gaps);
         let own_line = line_of_subjects
             .get(&(entry.kind, &entry.subjects))
             .copied();
+        let deploy_lines = entry
+            .subjects
+            .iter()
+            .filter_map(|it| line_of_deploy.get(&(&it.member, &it.service)));
+        let last_deploy = deploy_lines.max().copied();
         let open = line_of_topic.get(&topic).copied().filter(|&line: &usize| {
             let is_recent = entry.at - lines[line][0].at <= PRECISION;
             let precedes_problem = topic.is_routine && Some(line) < last_problem;
+            let precedes_deploy = !topic.is_routine && Some(line) < last_deploy;
+            let changes_order = precedes_problem || precedes_deploy;
             // The journal folds repeats, so it had a reason to separate an instance's two failures.
             let is_second_failure = topic.doubts.is_some() && own_line == Some(line);
             let needs_own_line = is_second_failure || entry.kind == Kind::AgentDown;
-            is_recent && !precedes_problem && !needs_own_line
+            is_recent && !changes_order && !needs_own_line
         });
 
         let line = open.unwrap_or(lines.len());
@@ -94,6 +102,14 @@ pub(super) fn group<'a>(entries: &'a [Entry], gaps: &Gaps<'_>) -> Vec<Line<'a>> 
             }
         }
         lines[line].push(entry);
+        if topic.kind == Kind::Deployed {
+            line_of_deploy.extend(
+                entry
+                    .subjects
+                    .iter()
+                    .map(|it| ((&it.member, &it.service), line)),
+            );
+        }
         line_of_topic.insert(topic, line);
         line_of_subjects.insert((entry.kind, &entry.subjects), line);
     }

@@ -39,6 +39,38 @@ fn instance(member: &str, service: &str) -> Subject {
 }
 
 #[test]
+fn each_failure_of_a_rolling_deploy_follows_its_own_deploy() {
+    let mut journal = Journal::default();
+    let [first, second] = ["a", "b"].map(|member| instance(member, "web"));
+    journal.begin(Kind::CheckCritical, &first, 0, "status 500");
+    journal.note(Kind::Changed, &second, 10_000, "tag v2");
+    journal.begin(Kind::CheckCritical, &second, 52_000, "status 500");
+    assert_eq!(
+        story(&journal, ""),
+        [
+            "web on a failed a check (still critical)",
+            "web on b changed",
+            "web on b failed a check (still critical)"
+        ]
+    );
+}
+
+#[test]
+fn a_restarted_instance_ends_as_registered_and_a_restart_loop_is_folded() {
+    let mut journal = Journal::default();
+    let web = instance("b", "web");
+    let kinds = [Kind::Registered, Kind::Deregistered].into_iter().cycle();
+    for (step, kind) in (0..50).zip(kinds) {
+        journal.note(kind, &web, step * 1000, "");
+        if step == 2 {
+            let last = journal.entries.values().last().unwrap();
+            assert_eq!((last.kind, last.count), (Kind::Registered, 1));
+        }
+    }
+    assert_eq!(journal.entries.len(), 8);
+}
+
+#[test]
 fn a_flapping_check_takes_one_line_and_a_rolling_restart_one_a_minute() {
     let mut journal = Journal::default();
     let web = instance("b", "web");
