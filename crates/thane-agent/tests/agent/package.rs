@@ -276,6 +276,14 @@ fn a_reload_fails_if_the_next_start_would() {
             "address already in use",
         ),
         (
+            format!("http_addr = 'unix://{path}/etc/thane.d/thane.toml'"),
+            "Invalid http-addr",
+        ),
+        (
+            "dns_addr = '127.0.0.1:8653'\nrecursors = ['127.0.0.1:8653']".to_owned(),
+            "is this server itself",
+        ),
+        (
             "dns_addr = '192.0.2.1:8600'".to_owned(),
             "cannot listen on 192.0.2.1:8600",
         ),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 use std::{fs, io};
 
@@ -29,6 +30,13 @@ pub(super) async fn check(settings: &Settings, running: u32) -> Vec<String> {
     let probing = spawn_blocking(move || {
         let mut errors = validation::start_errors(&settings);
         errors.extend(path_errors(&settings));
+        errors.extend(
+            settings
+                .serving
+                .validate_check_files()
+                .err()
+                .map(|error| error.to_string()),
+        );
         errors.extend(listener_errors(&settings, gossip, running));
         errors
     });
@@ -58,11 +66,7 @@ fn path_errors(settings: &Settings) -> Vec<String> {
     }
     for (flag, address) in stream_addresses(settings) {
         if let Some(socket) = unix_socket::path(address) {
-            errors.extend(describe(
-                flag,
-                socket,
-                can_write_in(thane::files::parent_of(socket)),
-            ));
+            errors.extend(describe(flag, socket, can_create_socket(socket)));
         }
     }
     if let Some(directory) = &settings.data_dir {
@@ -85,6 +89,14 @@ fn can_write_file(path: &Path) -> io::Result<()> {
         }
         Err(error) => Err(error),
     }
+}
+
+/// The agent replaces an old socket, but no other file.
+fn can_create_socket(path: &Path) -> io::Result<()> {
+    if fs::symlink_metadata(path).is_ok_and(|found| !found.file_type().is_socket()) {
+        return Err(io::ErrorKind::AlreadyExists.into());
+    }
+    can_write_in(thane::files::parent_of(path))
 }
 
 fn can_write_in(directory: &Path) -> io::Result<()> {

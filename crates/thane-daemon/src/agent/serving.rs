@@ -62,7 +62,7 @@ pub(super) struct ServingSettings {
     dns_only_passing: bool,
     dns_limits: ResponseLimits,
     check_tls: CheckTls,
-    recursors: Vec<SocketAddr>,
+    pub(super) recursors: Vec<SocketAddr>,
 }
 
 impl ServingSettings {
@@ -171,15 +171,20 @@ impl ServingSettings {
         Ok(listeners)
     }
 
+    /// Validates the certificates that health checks use.
+    pub(super) fn validate_check_files(&self) -> anyhow::Result<()> {
+        self.check_tls
+            .validate()
+            .map_err(|reason| anyhow!("Error loading the certificates for checks: {reason}"))
+    }
+
     /// Reads the certificate and the key for HTTPS, if the agent serves it. Also validates the files
     /// for checks.
     ///
     /// # Errors
     /// A message for the user.
     pub(super) fn read_tls(&self) -> anyhow::Result<Option<Tls>> {
-        self.check_tls
-            .validate()
-            .map_err(|reason| anyhow!("Error loading the certificates for checks: {reason}"))?;
+        self.validate_check_files()?;
         let files = self.tls.as_ref().filter(|_| self.serves_http());
         let tls = files.map(|(certificate, key)| Tls::read(certificate, key));
         tls.transpose()

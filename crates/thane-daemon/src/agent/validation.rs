@@ -251,6 +251,12 @@ pub(super) fn restart_errors(settings: &Settings) -> Vec<String> {
         }
     }
     errors.extend(overlaps(&listeners));
+    let own_recursors = settings
+        .serving
+        .recursors
+        .iter()
+        .filter(|it| listeners.contains(&("dns-addr", **it)));
+    errors.extend(own_recursors.map(|it| thane_dns::StartError::OwnRecursor(*it).to_string()));
     if !settings.serving.dns_addrs.is_empty() && !settings.has_cell() {
         let zone = Zone::new(settings.serving.dns_of(&node_name(settings)));
         errors.extend(
