@@ -34,12 +34,17 @@ exec systemd-socket-activate --listen=8080 --accept true
 "#;
 const REPORT: &str = "#!/bin/sh\necho The report has run.\n";
 
+/// Like many servers, it exits with 0 on SIGTERM.
+const SCHEDULER: &str =
+    "#!/bin/sh\ntrap 'exit 0' TERM\necho Started.\nwhile sleep 0.1 & wait; do :; done\n";
+
 /// Each step continues with the hosts as the previous one has left them.
-const STEPS: [Step<Site>; 9] = [
+const STEPS: [Step<Site>; 10] = [
     ("install", install),
     ("readme", readme),
     ("application", application),
     ("timer", timer),
+    ("singleton", singleton),
     ("crash", crash),
     ("reload", reload),
     ("reboot", reboot),
@@ -249,12 +254,16 @@ fn stops_cleanly(observer: &Host, host: &Host) -> Result<()> {
     observer.await_output("thane services show web", "There is no service")
 }
 
-fn timer(site: &Site) -> Result<()> {
+fn lock_policy() -> Result<String> {
     let manual = fs::read_to_string(MANUAL)?;
     let rules = manual
         .split("```")
         .find_map(|block| block.strip_prefix("hcl\n"));
-    let token = site.token("report", rules.context("the manual shows no policy")?)?;
+    Ok(rules.context("the manual shows no policy")?.to_owned())
+}
+
+fn timer(site: &Site) -> Result<()> {
+    let token = site.token("report", &lock_policy()?)?;
     let mut runs = 0;
     for host in &site.voters {
         write_program(host, Path::new("/opt/report/run"), REPORT, &token)?;
@@ -271,6 +280,25 @@ fn timer(site: &Site) -> Result<()> {
     }
     ensure!(runs == 1, "the job ran {runs} times");
     Ok(())
+}
+
+/// The unit outlasts an absent agent, and waits for the lock again after losing it.
+fn singleton(site: &Site) -> Result<()> {
+    let host = &site.voters[2];
+    let token = site.token("scheduler", &lock_policy()?.replace("report", "scheduler"))?;
+    write_program(host, Path::new("/opt/scheduler/run"), SCHEDULER, &token)?;
+    write_from_manual(host, "/etc/systemd/system/scheduler.service")?;
+    let starts =
+        "journalctl --sync; echo runs: $(journalctl --unit=scheduler | grep -c 'Started\\.$')";
+
+    host.run("systemctl stop thane; systemctl start scheduler; sleep 3; systemctl start thane")?;
+    host.await_output(starts, "runs: 1")?;
+    host.run("set -a; . /etc/scheduler/thane.env; thane kv delete locks/scheduler")?;
+    host.await_output(starts, "runs: 2")?;
+    host.run("systemctl stop scheduler")?;
+    let result = host.show("scheduler", "Result")?;
+    ensure!(result == "success", "the stop's result is {result}");
+    site.wait_until_whole()
 }
 
 fn crash(site: &Site) -> Result<()> {

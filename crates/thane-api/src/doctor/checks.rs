@@ -74,7 +74,7 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
     let mut unchecked = Vec::new();
     if peers.is_empty() && own.members.len() > 1 {
         unchecked.push(
-            "other members' views: add -member=NAME to get a member's own findings".to_owned(),
+            "other members' views: run this command on their hosts, or with a token, add -member=NAME".to_owned(),
         );
     }
     unchecked.extend(replicas::unchecked(own));
