@@ -14,10 +14,13 @@ use crate::cells::{Listing, service};
 
 /// Maximum time for one request to another cell.
 const CALL_MAX: Duration = Duration::from_secs(4);
+/// Maximum time for a request that may carry a page of records, which takes 50 s at 64 kbit/s. The
+/// link reports a dead peer much sooner.
+const PAGE_MAX: Duration = Duration::from_secs(100);
 /// Maximum time by which other cells can delay a revocation in this cell.
 const AHEAD_MAX: Duration = Duration::from_millis(500);
-/// Maximum time for a session with another cell. If copying the records takes longer, the next
-/// session continues it.
+/// After this time, a session with another cell sends no further request. If copying the records
+/// takes longer, the next session continues it.
 const SESSION_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of cells to try in one round of reconciliation. The round ends once a cell with
 /// current records responds.
@@ -118,32 +121,35 @@ impl Access {
             &[]
         };
         for cell in in_turn(&others, lot).chain(in_turn(fallbacks, lot)) {
-            match self
-                .node
-                .within(SESSION_MAX, self.reconcile_with(&cell.name))
-                .await
-            {
-                Some(Err(error)) => {
+            match self.reconcile_with(&cell.name).await {
+                Err(error) => {
                     tracing::debug!(target: "thane::serf", kind = "operator_cell", "cannot compare operator records with the cell {}: {error}", cell.name);
                 }
                 // A cell that is still loading may be missing records that a third cell has, so try
                 // another cell.
-                Some(Ok(session)) if !(session.is_complete() && session.is_peer_current()) => {}
-                Some(Ok(_)) | None => break,
+                Ok(Some(session)) if !(session.is_complete() && session.is_peer_current()) => {}
+                Ok(_) => break,
             }
         }
         // If the node has stopped, there is no next turn.
         _ = self.command(OperatorCommand::Reconciled).await;
     }
 
-    async fn reconcile_with(&self, cell: &str) -> Result<Session, Error> {
+    /// Returns the finished session, or `None` if its time is up.
+    async fn reconcile_with(&self, cell: &str) -> Result<Option<Session>, Error> {
+        let deadline = self.node.now() + SESSION_MAX;
         let (mut session, first) = Session::begin(&self.replica.view);
         let mut next = Some(first);
+        // The first request is small, and shows whether the cell responds at all.
+        let mut timeout = CALL_MAX;
         while let Some(request) = next {
+            if self.node.now() >= deadline {
+                return Ok(None);
+            }
             let response = self
                 .node
                 .cells()
-                .call(cell, service::OPERATOR_RECORDS, request, CALL_MAX)
+                .call(cell, service::OPERATOR_RECORDS, request, timeout)
                 .await;
             let response = response.map_err(|error| Error::unreachable(error.to_string()))?;
             let step = session
@@ -156,8 +162,9 @@ impl Access {
                 self.merge(step.records).await?;
             }
             next = step.request;
+            timeout = PAGE_MAX;
         }
-        Ok(session)
+        Ok(Some(session))
     }
 }
 

@@ -502,6 +502,11 @@ impl Replica {
             .is_some_and(|running| running.stream == stream);
         let handled = match what {
             Talk::Said(response) if is_own => self.continue_session(cx, response),
+            // Every peer would deliver the same records, which this replica's own session is fetching.
+            // That session also delivers what its peer is missing.
+            Talk::Said(_) if self.running.is_some() && cx.is_own_line_limited() => {
+                return cx.close(stream);
+            }
             // A stream that has closed in the meantime needs no response.
             Talk::Said(request) => self
                 .respond(cx, request)
