@@ -14,7 +14,7 @@ use thane_wire::wire;
 use super::directory::Summary;
 use super::messages::{Intent, Message, Opener};
 use super::placement::heal;
-use super::subscriptions::is_subscriber;
+use super::subscriptions::{is_subscriber, wants_subscriptions};
 use super::{Cells, STREAMS_MAX, directory, jitter, set_timer, store, timer};
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
@@ -177,6 +177,9 @@ impl Cells {
     }
 
     pub(super) fn greet(&mut self, cx: &mut LayerContext<'_>, addr: SocketAddr, intent: Intent) {
+        if matches!(intent, Intent::Compare(..)) && is_line_taken(cx) {
+            return;
+        }
         if self.federation.streams() < GREETINGS_MAX && self.streams() < STREAMS_MAX {
             let stream = cx.open_to(addr, &self.hello(intent.clone()));
             self.federation.greetings.insert(stream, intent);
@@ -222,6 +225,9 @@ impl Cells {
                     self.federation.wanted = self.federation.wanted.saturating_sub(1);
                 }
                 if digests != ours {
+                    if is_line_taken(cx) {
+                        return cx.close(stream);
+                    }
                     cx.hand_over(stream, kv::SHARED_NUMBER);
                     return store(cx, |kv, cx| kv.open_session(cx, stream, &cell));
                 }
@@ -249,6 +255,9 @@ impl Cells {
     ) {
         self.expect_fleet(cx);
         let digests = store(cx, |kv, _| kv.digests());
+        if digests != theirs && opener.is_none() && is_line_taken(cx) {
+            return cx.close(stream);
+        }
         if let Some(opener) = opener
             && self.admit_subscriber(cx, stream)
         {
@@ -268,6 +277,14 @@ impl Cells {
         cx.hand_over(stream, kv::SHARED_NUMBER);
         store(cx, |kv, cx| kv.accept_session(cx, stream));
     }
+}
+
+/// Whether a session with another cell may be filling this member's line. A second session would
+/// copy the same keys, and with enough of them, each would stall until it times out.
+pub(super) fn is_line_taken(cx: &mut LayerContext<'_>) -> bool {
+    // A gateway that is alone in its cell has no peers with which to test its line.
+    let may_be_slow = cx.is_own_line_limited() || wants_subscriptions(cx);
+    may_be_slow && store(cx, |kv, cx| kv.is_importing(cx))
 }
 
 fn any_of(cx: &mut LayerContext<'_>, contacts: &[Peer]) -> Option<SocketAddr> {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::federation::HOT_PERIOD;
+use super::federation::{HOT_PERIOD, is_line_taken};
 use super::messages::{Intent, Message, Opener};
 use super::{Cells, directory, set_timer, store, timer};
 use crate::api::output::StreamId;
@@ -178,6 +178,7 @@ impl Cells {
     pub(super) fn visit_source(&mut self, cx: &mut LayerContext<'_>, addr: SocketAddr) {
         self.subscriptions.all.retain(|_, it| cx.is_open(it.stream));
         match self.subscriptions.all.get(&addr) {
+            None if is_line_taken(cx) => {}
             None => self.subscribe(cx, addr),
             Some(it) if it.works(cx.now()) => self.ask_source(cx, addr),
             // The host may have been replaced, and TCP's retries would find that out too late.
@@ -204,6 +205,9 @@ impl Cells {
 
     /// Sends this cell's digests, unless a comparison or a session is in progress.
     fn ask_source(&mut self, cx: &mut LayerContext<'_>, addr: SocketAddr) {
+        if is_line_taken(cx) {
+            return;
+        }
         let is_ready = |it: &&Subscription| it.asked.is_none() && cx.holds(it.stream);
         let Some(subscription) = self.subscriptions.all.get(&addr).filter(is_ready) else {
             return;

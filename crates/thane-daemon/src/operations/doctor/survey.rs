@@ -29,6 +29,9 @@ use crate::replicas::{ConsistentUsage, voter_names};
 /// Maximum number of members in one survey. Each takes one of the node's connections for a few
 /// seconds, and Raft needs some too.
 pub(crate) const SURVEYED_MAX: usize = 32;
+/// With the `wan` profile, a survey asks this many members at a time. More handshakes would fill a slow
+/// line for so long that the voters would seem to be gone.
+const WIDE_AREA_BATCH: usize = 4;
 /// Maximum number of members that have left, and of publishers, in one response, so that the
 /// response fits in a call.
 const FORMER_MAX: usize = 1024;
@@ -156,12 +159,19 @@ impl Survey {
             ..Self::default()
         };
         let asked = sample(others, &voters);
-        let responses = join_all(
-            asked
+        let is_wide_area = node.config().await.is_some_and(|it| it.is_wide_area());
+        let at_once = if is_wide_area {
+            WIDE_AREA_BATCH
+        } else {
+            SURVEYED_MAX
+        };
+        let mut responses = Vec::new();
+        for batch in asked.chunks(at_once) {
+            let calls = batch
                 .iter()
-                .map(|name| node.call(name, SURVEY_SERVICE, Vec::new(), TIMEOUT)),
-        )
-        .await;
+                .map(|name| node.call(name, SURVEY_SERVICE, Vec::new(), TIMEOUT));
+            responses.extend(join_all(calls).await);
+        }
         for (name, response) in asked.iter().zip(responses) {
             match response.map(|body| serde_json::from_slice(&body)) {
                 Ok(Ok(response)) => survey.add(name, response),
