@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use thane::access::{Grant, Kind, OperatorKey, Rules, Scope};
 use thane::testing::{Line, Network};
 use thane::{Builder, Node, Profile, Status};
 use thane_test_support::poll_async;
@@ -205,4 +206,77 @@ async fn sites_with_wan_share_keys_while_the_data_center_is_gone_and_after_its_r
     let has_key = async || rebuilt.shared().get("outage").is_some();
     assert!(time_until("the data center has the key", has_key).await < 10 * SECOND);
     assert!(time_to_share(&rebuilt, "back", sites).await < 10 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_catches_up_on_shared_keys_after_an_outage() {
+    let net = Network::new(1);
+    let nodes = cluster(2, |name| site(&net, name)).await;
+    net.set_line("n1", SLOWEST);
+    net.partition(["n0"], ["n1"]);
+    // The line carries these in 40 s.
+    for number in 0..30 {
+        let key = format!("key/{number}");
+        nodes[0]
+            .shared()
+            .put(&key, noise(number, 10_000))
+            .await
+            .unwrap();
+    }
+    sleep(30 * SECOND).await;
+    net.heal();
+
+    let has_all = async || nodes[1].shared().list("key/").count() == 30;
+    let time = time_until("all keys have arrived", has_all).await;
+    assert!(time < 120 * SECOND, "{time:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn policies_cross_a_slow_line_about_once() {
+    const POLICIES: u32 = 20;
+    const RULES: u32 = 200;
+    for cell in [None, Some("shop")] {
+        let net = Network::new(1);
+        let key = OperatorKey::generate().unwrap();
+        let member = |name: &str, own_cell: &str| {
+            let builder = builder(&net, name)
+                .profile(Profile::Wan)
+                .operator_keys([key.public_key()]);
+            if cell.is_some() {
+                builder.cell(own_cell)
+            } else {
+                builder
+            }
+        };
+        let nodes = cluster(5, |name| member(name, "dc")).await;
+        let access = nodes[0].access().unwrap();
+        for policy in 0..POLICIES {
+            let rules = (0..RULES).fold(Rules::default(), |rules, rule| {
+                let prefix = format!("{:02x?}", noise(policy * RULES + rule, 8));
+                rules.with(Kind::Key, Scope::Prefix, &prefix, Grant::Read)
+            });
+            let record = key.set_policy(
+                &access.snapshot(),
+                &format!("p{policy}"),
+                &rules,
+                access.now(),
+            );
+            access.submit(&[record.unwrap()]).await.unwrap();
+        }
+        sleep(30 * SECOND).await;
+
+        let late = member("late", cell.unwrap_or_default())
+            .start()
+            .await
+            .unwrap();
+        net.set_line("late", SLOWEST);
+        let policies = |node: &Node| node.access().unwrap().snapshot().policies().count();
+        let has_all = async || policies(&late) == policies(&nodes[0]);
+        let time = time_until("all policies have arrived", has_all).await;
+        assert!(time < 60 * SECOND, "{cell:?}: {time:?}");
+        sleep(60 * SECOND).await;
+        // The policies have 150 kB.
+        let bytes = net.usage("late").bytes_received;
+        assert!(bytes < 400_000, "{cell:?}: {bytes}");
+    }
 }
