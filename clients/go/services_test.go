@@ -110,7 +110,11 @@ func refusing(t *testing.T, status int, matches func(*http.Request) bool) (*http
 
 func TestAnInstanceIsCriticalWhileItsStreamIsClosed(t *testing.T) {
 	var isCut atomic.Bool
-	proxy, client := refusing(t, http.StatusBadGateway, func(*http.Request) bool { return isCut.Load() })
+	proxy, client := refusing(t, http.StatusBadGateway, func(r *http.Request) bool {
+		// Without this header, the agent takes the proxy for the process.
+		r.Header.Del("X-Thane-Client-Addr")
+		return isCut.Load()
+	})
 	registration := must(client.Services.Register(ctx, thane.Service{Name: "cut", TTL: longLease}))
 	defer registration.Deregister(ctx)
 	for round := 0; round < 2; round++ {
@@ -120,6 +124,19 @@ func TestAnInstanceIsCriticalWhileItsStreamIsClosed(t *testing.T) {
 		isCut.Store(false)
 		waitFor("the instance", func() bool { return registration.Err() == nil && len(lookup(dev, "cut")) == 1 })
 	}
+}
+
+func TestAnInstanceOutlastsItsProxy(t *testing.T) {
+	var isCut atomic.Bool
+	var retries atomic.Int32
+	proxy, client := refusing(t, http.StatusBadGateway, func(*http.Request) bool { return isCut.Load() && retries.Add(1) > 0 })
+	registration := must(client.Services.Register(ctx, thane.Service{Name: "proxied", TTL: longLease}))
+	defer registration.Deregister(ctx)
+	isCut.Store(true)
+	defer isCut.Store(false)
+	proxy.CloseClientConnections()
+	waitFor("several retries", func() bool { return retries.Load() >= 3 })
+	equal(t, len(lookup(dev, "proxied")), 1)
 }
 
 func TestARegistrationWorksWithoutStreamsAndWithoutOwners(t *testing.T) {
