@@ -329,6 +329,7 @@ pub(crate) fn command(parsed: &Parsed, first: usize) -> Command {
 /// Prints to standard error without blocking. The caller has to stop the job in time even if
 /// standard error is a full pipe or a paused terminal.
 pub(crate) fn report(text: &str) {
+    // Long enough for a stream that works, and negligible next to a lease.
     const WAIT_MAX: Duration = Duration::from_millis(50);
     let text = text.to_owned();
     let (done, printed) = mpsc::channel();

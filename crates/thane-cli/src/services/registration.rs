@@ -16,6 +16,8 @@ use thane_wire::rpc::HoldService;
 use crate::connection::{RPC_ADDR, failed, is_local, try_connect, unconnected};
 use crate::job::report;
 
+/// How long an instance stays healthy without a heartbeat. It outlasts a restart of the agent, and
+/// matters only if the agent cannot see the process end.
 pub(super) const TTL: Duration = Duration::from_secs(10);
 /// With three heartbeats per TTL, one can be lost.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(TTL.as_millis() as u64 / 3);

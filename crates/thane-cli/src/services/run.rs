@@ -34,6 +34,7 @@ const RELEASE_MAX: Duration = Duration::from_secs(5);
 const CRASH_REPORT_MAX: Duration = Duration::from_millis(250);
 /// The time between SIGTERM and SIGKILL if this process is killed.
 const KILL_GRACE: Duration = Duration::from_secs(10);
+/// A service has no lease, so its watchdog gets a deadline that is decades away.
 const NO_DEADLINE: Duration = Duration::from_secs(1 << 30);
 
 pub fn flags() -> FlagSet {
