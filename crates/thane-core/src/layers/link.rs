@@ -48,6 +48,9 @@ pub(crate) struct Link {
     /// The total weight of the frames received, and how much of it has been acknowledged.
     received: u64,
     acknowledged: u64,
+    /// When the last message arrived, and when the last one was sent. Both begin at the link's start.
+    heard_at: Time,
+    sent_at: Time,
 }
 
 #[derive(Debug)]
@@ -100,22 +103,32 @@ impl Body {
 impl Link {
     /// Each end chooses the first sequence number that it expects, so messages from an earlier link
     /// are useless.
-    pub(crate) fn new(first_sent: u64, first_received: u64) -> Self {
+    pub(crate) fn new(now: Time, first_sent: u64, first_received: u64) -> Self {
         Self {
             next_sent: first_sent,
             next_received: first_received,
+            heard_at: now,
+            sent_at: now,
             ..Self::default()
         }
     }
 
     /// A link that may be full for hours, and share a slow line with other such links. Its window
     /// shrinks further, and all its calls are equal.
-    pub(crate) fn for_bulk(first_sequence: u64) -> Self {
+    pub(crate) fn for_bulk(now: Time, first_sequence: u64) -> Self {
         Self {
             is_for_bulk: true,
             window: Window::at_least(2 * BULK_CHUNK_BYTES[0] as u64),
-            ..Self::new(first_sequence, first_sequence)
+            ..Self::new(now, first_sequence, first_sequence)
         }
+    }
+
+    pub(crate) const fn heard_at(&self) -> Time {
+        self.heard_at
+    }
+
+    pub(crate) const fn sent_at(&self) -> Time {
+        self.sent_at
     }
 
     /// Whether the window has room for another chunk.
@@ -187,8 +200,8 @@ impl Link {
         }
     }
 
-    /// Checks a message's sequence number and applies its flow control. Returns the remaining
-    /// frames.
+    /// Checks a message's sequence number, applies its flow control, and responds to pings. Returns
+    /// the remaining frames.
     pub(crate) fn receive(
         &mut self,
         now: Time,
@@ -199,6 +212,7 @@ impl Link {
             return Err(Violation("a message is out of sequence"));
         }
         self.next_received = sequence.wrapping_add(1);
+        self.heard_at = now;
         self.received += frames.iter().map(Frame::weight).sum::<u64>();
         let smallest_chunk = if self.is_for_bulk {
             BULK_CHUNK_BYTES[0]
@@ -217,6 +231,7 @@ impl Link {
                 Frame::Credit { call, bytes } => {
                     self.update(call, |body| body.credit = body.credit.saturating_add(bytes));
                 }
+                Frame::Ping => self.send(Frame::Pong),
                 _ => return true,
             }
             false
@@ -239,6 +254,7 @@ impl Link {
             return None;
         }
         self.window.spend(now, weight);
+        self.sent_at = now;
         let sequence = self.next_sent;
         self.next_sent = sequence.wrapping_add(1);
         Some(Frames { sequence, frames })

@@ -324,7 +324,10 @@ impl Cells {
         } else {
             cx.set_idle_timeout(stream, SILENCE_MAX);
             let first = first_sequence(cx);
-            (Some(Link::new(offer, first)), Message::Linked { first })
+            (
+                Some(Link::new(cx.now(), offer, first)),
+                Message::Linked { first },
+            )
         };
         let client = Client {
             may_relay: self.own.is_gateway && from == self.own.name,
@@ -371,10 +374,6 @@ impl Cells {
                     Some(&id) => self.abandon(cx, id),
                     None => drop(self.inbound.take_upload(stream, call)),
                 },
-                Frame::Ping => client
-                    .link
-                    .iter_mut()
-                    .for_each(|link| link.send(Frame::Pong)),
                 _ => {
                     return Err(Violation(
                         "the caller sent a frame that only a contact may send",

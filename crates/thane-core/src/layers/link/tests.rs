@@ -4,7 +4,7 @@ use std::time::Duration;
 const NOW: Time = Time::ZERO;
 
 fn pair() -> (Link, Link) {
-    (Link::new(u64::MAX, 7), Link::new(7, u64::MAX))
+    (Link::new(NOW, u64::MAX, 7), Link::new(NOW, 7, u64::MAX))
 }
 
 /// Moves everything that one end can send to the other, and returns the frames that arrive.
@@ -37,10 +37,7 @@ fn bytes_of(wanted: u64, frames: &[Frame]) -> usize {
 fn a_replayed_or_missing_message_is_rejected() {
     for sequence in [7, 9] {
         let (mut link, _) = pair();
-        assert_eq!(
-            link.receive(NOW, 7, vec![Frame::Ping]),
-            Ok(vec![Frame::Ping])
-        );
+        assert_eq!(link.receive(NOW, 7, vec![Frame::Ping]), Ok(Vec::new()));
         assert!(link.receive(NOW, sequence, vec![Frame::Ping]).is_err());
     }
 }

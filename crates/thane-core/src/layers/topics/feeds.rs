@@ -41,11 +41,13 @@ use crate::layer::LayerContext;
 use crate::layers::link::Rotation;
 use crate::util::time::Time;
 
-/// The interval of announcements, progress reports and timeouts while any flow is active.
+/// The interval of announcements, progress reports and timeouts while any flow is active. A gossip
+/// round of the `lan` profile takes twice as long, so a feed recovers sooner than gossip would.
 const TICK: Duration = Duration::from_millis(100);
-/// Time without a message after which a member stops following a flow.
+/// Time without a message after which a member stops following a flow. It outlasts the pauses of a busy
+/// topic, and spares a quiet one the pings of its connection.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// Maximum number of active flows. Later comparisons fetch the others.
+/// Maximum number of active flows. Each tick visits all of them. Later comparisons fetch the others.
 pub(super) const FLOWS_MAX: usize = 4096;
 
 #[derive(Debug, Default)]

@@ -233,7 +233,7 @@ impl Cells {
             (&mut State::Greeting { since, offer, .. }, Some(Message::Linked { first })) => {
                 // Connecting takes one round trip, and the greeting another.
                 let round_trip = now.since(since) / 2;
-                let link = Link::new(first, offer);
+                let link = Link::new(cx.now(), first, offer);
                 let timeout_min = cx.config().probe_timeout;
                 *state = State::Linked(
                     Session::new(now, link, RoundTrip::guess(round_trip), timeout_min).into(),
@@ -465,7 +465,7 @@ impl Cells {
             return Ok(());
         };
         let frames = session.link.receive(now, sequence, frames)?;
-        session.heard(now);
+        session.end_stall();
         for frame in frames {
             let Some(session) = self.outbound.session_mut(stream) else {
                 break;

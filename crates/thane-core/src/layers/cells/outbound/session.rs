@@ -39,7 +39,6 @@ pub(super) struct Session {
     /// The last call that was made before the outstanding ping, if there is one.
     pinged: Option<u64>,
     pinged_at: Time,
-    heard_at: Time,
     stalled_at: Option<Time>,
     used_at: Time,
     /// Minimum time to wait for a reply to a ping.
@@ -79,7 +78,6 @@ impl Session {
             confirmed: 0,
             pinged: None,
             pinged_at: now,
-            heard_at: now,
             stalled_at: None,
             used_at: now,
             timeout_min,
@@ -175,8 +173,7 @@ impl Session {
 
     // ---- liveness ----
 
-    pub(super) fn heard(&mut self, now: Time) {
-        self.heard_at = now;
+    pub(super) fn end_stall(&mut self) {
         self.stalled_at = None;
     }
 
@@ -205,7 +202,7 @@ impl Session {
     }
 
     pub(super) fn is_fresh(&self, now: Time) -> bool {
-        now.since(self.heard_at) <= FRESH + self.round_trip.smoothed()
+        now.since(self.link.heard_at()) <= FRESH + self.round_trip.smoothed()
     }
 
     pub(super) fn next_step(&self) -> (Time, Step) {
@@ -219,7 +216,10 @@ impl Session {
                 stalled_at + (timeout * 2).clamp(STALL_MIN, STALL_MAX),
                 Step::Die,
             ),
-            (None, Some(_)) => (self.pinged_at.max(self.heard_at) + timeout, Step::Stall),
+            (None, Some(_)) => (
+                self.pinged_at.max(self.link.heard_at()) + timeout,
+                Step::Stall,
+            ),
             (None, None) if self.calls.is_empty() => (self.used_at + IDLE_MAX, Step::Close),
             (None, None) if self.unconfirmed().next().is_some() => (Time::ZERO, Step::Ping),
             (None, None) => (self.pinged_at + KEEP_ALIVE, Step::Ping),

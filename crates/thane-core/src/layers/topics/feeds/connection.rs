@@ -23,16 +23,21 @@ use crate::util::time::Time;
 
 /// Maximum number of connections in each direction, which leaves streams for comparisons.
 const CONNECTIONS_MAX: usize = 96;
-/// While unfinished records have this many bytes, a source begins only small ones.
+/// While unfinished records have this many bytes, a source begins only small ones. Two of the
+/// largest messages then keep a line busy, and a quiet topic still gets its turn.
 const SENDING_BYTES_MAX: usize = 2 << 20;
-/// Maximum size of the unfinished records from a peer, and of the items that wait for it.
+/// Maximum size of the unfinished records from a peer, and of the items that wait for it. A
+/// peer that respects [`SENDING_BYTES_MAX`] stays well below it.
 const BUFFERED_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of bytes sent during one input. Probes and Raft run before the rest.
 const BURST_BYTES_MAX: usize = 2 << 20;
+/// The pause before the rest. A timer without a delay would fire within the same input.
 const BURST_PAUSE: Duration = Duration::from_millis(1);
-/// A follower pings a connection on which it has sent nothing for this long.
+/// A follower pings a connection on which it has sent nothing for this long. Ten pings must then go
+/// unanswered before the connection counts as silent.
 const PING_INTERVAL: Duration = Duration::from_secs(3);
-/// Time without any message after which either end closes a connection.
+/// Time without any message after which either end closes a connection. On a line that loses packets,
+/// TCP can pause for 20 s.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Time after which a follower looks for other ways to get messages from a source that has not
 /// responded at all, and for which it then does not dial that source.
@@ -60,8 +65,6 @@ pub(super) struct Connection {
     sending_bytes: usize,
     /// The size of all lanes' `outbox` and `partial`.
     buffered_bytes: usize,
-    pub(super) heard_at: Time,
-    sent_at: Time,
 }
 
 /// One topic's share of a connection.
@@ -82,7 +85,7 @@ pub(super) struct Lane {
 }
 
 impl Connection {
-    fn new(peer: Arc<str>, side: Side, link: Link, now: Time) -> Self {
+    fn new(peer: Arc<str>, side: Side, link: Link) -> Self {
         Self {
             peer,
             side,
@@ -91,21 +94,22 @@ impl Connection {
             ready: BTreeSet::new(),
             sending_bytes: 0,
             buffered_bytes: 0,
-            heard_at: now,
-            sent_at: now,
         }
+    }
+
+    /// When the last message arrived, or the connection was opened.
+    pub(super) const fn heard_at(&self) -> Time {
+        self.link.heard_at()
     }
 
     /// Returns the records that these frames complete, each with its topic.
     fn receive(&mut self, now: Time, message: Frames) -> Result<Vec<(u64, Bytes)>, Violation> {
-        self.heard_at = now;
         if self.side == Side::Dialing {
             self.side = Side::Follower;
         }
         let mut records = Vec::new();
         for frame in self.link.receive(now, message.sequence, message.frames)? {
             match frame {
-                Frame::Ping => self.link.send(Frame::Pong),
                 Frame::Data { call, bytes } => {
                     let lane = self.lanes.entry(call).or_default();
                     lane.partial.extend_from_slice(&bytes);
@@ -137,7 +141,6 @@ impl Connection {
     fn poll(&mut self, now: Time) -> Option<Frames> {
         let mut progress = Vec::new();
         let frames = self.link.poll(now, &mut progress)?;
-        self.sent_at = now;
         for sent in progress {
             let (Sent::Chunk { call, .. } | Sent::End { call }) = sent;
             let lane = self.lanes.entry(call).or_default();
@@ -204,7 +207,7 @@ impl Feeds {
         if let Some((&stream, _)) = self.dialed().find(|(_, it)| it.peer == *source) {
             return Some(stream);
         }
-        let mut link = Link::for_bulk(cx.random().into());
+        let mut link = Link::for_bulk(cx.now(), cx.random().into());
         link.send(Frame::Ping);
         let frames = link.poll(cx.now(), &mut Vec::new())?;
         let hello = wire::encode(&Envelope::Hello {
@@ -215,7 +218,7 @@ impl Feeds {
         cx.set_idle_timeout(stream, SILENCE_MAX);
         self.connections.insert(
             stream,
-            Connection::new(Arc::clone(source), Side::Dialing, link, cx.now()),
+            Connection::new(Arc::clone(source), Side::Dialing, link),
         );
         Some(stream)
     }
@@ -232,7 +235,7 @@ impl Feeds {
             cx.set_idle_timeout(stream, SILENCE_MAX);
             self.connections.insert(
                 stream,
-                Connection::new(by, Side::Source, Link::for_bulk(sequence), cx.now()),
+                Connection::new(by, Side::Source, Link::for_bulk(cx.now(), sequence)),
             );
         }
     }
@@ -326,7 +329,7 @@ impl Topics {
             .collect();
         let mut obsolete = Vec::new();
         for (&stream, connection) in &mut feeds.connections {
-            let silence = now.since(connection.heard_at);
+            let silence = now.since(connection.heard_at());
             let is_obsolete = match connection.side {
                 Side::Dialing => {
                     let dialing = cx.round_trip_to(&connection.peer) * DIAL_ROUND_TRIPS;
@@ -338,7 +341,7 @@ impl Topics {
             if is_obsolete {
                 obsolete.push(stream);
             } else if connection.side == Side::Follower
-                && now.since(connection.sent_at) >= PING_INTERVAL
+                && now.since(connection.link.sent_at()) >= PING_INTERVAL
             {
                 connection.link.send(Frame::Ping);
                 feeds.unsent.insert(stream);

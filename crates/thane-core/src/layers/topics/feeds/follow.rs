@@ -23,15 +23,19 @@ use crate::util::time::Time;
 /// How long a member waits for an announced message before it tries another source. This doubles
 /// with each move, because no source helps a member whose own line is slow.
 const PATIENCE: Duration = Duration::from_millis(500);
+/// The patience grows to 16 s, which is longer than the largest delay of a line.
 const DOUBLINGS_MAX: u32 = 5;
-/// Maximum time that a member waits at a source that sends nothing at all.
+/// Maximum time that a member waits at a source that sends nothing at all. It outlasts a few of TCP's
+/// retransmissions.
 const STARVATION_MAX: Duration = Duration::from_secs(2);
 /// How long a member waits before it returns to a publisher that has other followers. If only the
 /// publisher is ahead, its line is the bottleneck, and another follower would make that worse.
 const PUBLISHER_PATIENCE: Duration = Duration::from_secs(10);
-/// A member that has kept its source for this long starts over with the shortest patience.
+/// A member that has kept its source for this long starts over with the shortest patience. It is about
+/// twice the longest patience, so a member that keeps moving never does.
 const SETTLED_AFTER: Duration = Duration::from_secs(30);
-/// Progress of this many bytes is reported without waiting for the next tick.
+/// Progress of this many bytes is reported without waiting for the next tick, so that the follower's
+/// credit does not run out on a fast line.
 const REPORT_BYTES: u64 = 128 << 10;
 /// An older batch may have been read from a disk, which the checksum of its record does not cover.
 const UNHASHED_AGE_MAX_MS: u64 = 10_000;
@@ -188,7 +192,7 @@ impl Feeds {
         let connection = self.connections.get(&source.stream)?;
         let patience = upstream.patience();
         if let Some(canceled_at) = source.canceled_at {
-            if now.since(canceled_at.max(connection.heard_at)) >= (patience / 4).min(IDLE_MAX) {
+            if now.since(canceled_at.max(connection.heard_at())) >= (patience / 4).min(IDLE_MAX) {
                 upstream.source = None;
                 self.follow_candidate(cx, id, log);
             }
@@ -213,7 +217,7 @@ impl Feeds {
             Offerer::LonePublisher => is_starved || waited >= PATIENCE,
             Offerer::Publisher => {
                 waited >= PUBLISHER_PATIENCE
-                    || is_starved && now.since(connection.heard_at) >= STARVATION_MAX
+                    || is_starved && now.since(connection.heard_at()) >= STARVATION_MAX
             }
             _ => is_starved || waited >= patience,
         };

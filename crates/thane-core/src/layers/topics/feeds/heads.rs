@@ -17,10 +17,12 @@ use crate::layers::topics::{OFFER_THRESHOLD_BYTES, Topics, anti_entropy, send_pa
 use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
 
-/// This many batches make a topic busy, if no pause between them is longer than [`BURST_GAP`].
+/// This many batches make a topic busy, if no pause between them is longer than [`BURST_GAP`]. At a
+/// lower rate, gossip costs less than the connections of a feed.
 const BURST_BATCHES: u32 = 3;
 const BURST_GAP: Duration = Duration::from_secs(1);
-/// After this pause, some followers may have left.
+/// After this pause, some followers may have left. It is shorter than their own limit, because their
+/// pause began later.
 const RESTART_GAP: Duration = Duration::from_secs(3);
 /// The number of rounds after the last batch, and of members in each. A member is missed with a
 /// probability of about `exp(-12)`.
@@ -29,6 +31,7 @@ const TARGETS: usize = 3;
 /// The time between the first rounds of a flow, during which its tree forms.
 const QUICK_GAP: Duration = Duration::from_millis(20);
 /// The time between the announcements that a member on a slow line sends, or gets from its sponsor.
+/// They then take about a hundredth of the slowest line.
 const SLOW_GAP: Duration = Duration::from_secs(1);
 /// How long the count of peers is reused. Capabilities can change without an event.
 const PEERS_AGE_MAX: Duration = Duration::from_secs(1);

@@ -9,9 +9,10 @@ use crate::layer::LayerContext;
 use crate::layers::topics::Topics;
 use crate::util::time::Time;
 
-/// A member counts as behind once it is missing a message of this age.
+/// A member counts as behind once it is missing a message of this age. A member that only changes its
+/// source catches up sooner.
 const DELAY_MIN: Duration = Duration::from_secs(2);
-/// How long a reported position is believed.
+/// How long a reported position is believed. A member that has stopped reporting is not listed forever.
 const POSITION_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// How far a member is behind in a topic.

@@ -36,7 +36,8 @@ const RATE_MIN: f64 = 32_768.0;
 /// A waiting publisher resumes once the followers have made this much progress. It then sends a
 /// burst, which shows how much faster the other followers are.
 const RESUME_AFTER: Duration = Duration::from_millis(500);
-/// How long followers report every step after the publisher has waited.
+/// How long followers report every step after the publisher has waited. A publisher that is being held
+/// back waits again within this time, so the reports continue without a gap.
 const URGENCY: Duration = Duration::from_secs(2);
 
 /// Measures how fast a follower takes a topic's batches while it has any to take.
@@ -181,7 +182,7 @@ impl Feeds {
             let connection = self.connections.get(&stream)?;
             let meter = connection.lanes.get(&id.topic)?.meter.at(now);
             // The followers of a relay that has stalled go elsewhere.
-            let is_silent = now.since(connection.heard_at) >= URGENCY;
+            let is_silent = now.since(connection.heard_at()) >= URGENCY;
             let pause = now.since(meter.moved_at);
             let is_measured = meter.busy >= EVIDENCE;
             let is_unproven = follower.is_late && !is_measured;

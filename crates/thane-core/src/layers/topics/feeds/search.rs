@@ -17,8 +17,10 @@ const ROUNDS: u32 = 80;
 /// The number of rounds for a while after a search has failed. Otherwise a member would never catch
 /// up with a busy topic in a cluster where every member evicts.
 const ROUNDS_AFTER_FAILURE: u32 = 2;
+/// How long that lasts. It exceeds a whole search, so the member spends most of its time following.
 const FAILURE_MEMORY: Duration = Duration::from_secs(10);
-/// The number of members that a round asks, and the number of flows that it asks them about.
+/// The number of members that a round asks, and the number of flows that it asks them about. A
+/// whole search then asks about a thousand members, with one packet each.
 const MEMBERS_PER_ROUND: usize = 12;
 const FLOWS_PER_ROUND: usize = 16;
 

@@ -18,9 +18,11 @@ use crate::layers::topics::{Topics, anti_entropy};
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::Time;
 
-/// Maximum number of members that follow one flow at one source.
+/// Maximum number of members that follow one flow at one source. Three levels of such a tree reach over
+/// 4,000 members.
 pub(super) const FOLLOWERS_MAX: usize = 16;
-/// A follower's credit: how much it may have received without delivering and persisting it.
+/// A follower's credit: how much it may have received without delivering and persisting it. This covers
+/// a commit of 30 ms at a gigabit per second.
 const CREDIT_BYTES: u64 = 4 << 20;
 const CREDIT_BATCHES: usize = 2048;
 
