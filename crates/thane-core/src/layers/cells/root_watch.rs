@@ -26,10 +26,16 @@ const MEMORY: Duration = Duration::from_secs(3600);
 #[derive(Debug, Default)]
 pub(super) struct RootWatch {
     is_running: bool,
-    /// The contacts of each root, and when they were last listed.
-    roots: Vec<Vec<SocketAddr>>,
+    roots: Vec<Root>,
+    /// When the roots were last listed.
     listed: Time,
     turn: usize,
+}
+
+#[derive(Debug)]
+struct Root {
+    name: String,
+    contacts: Vec<SocketAddr>,
 }
 
 impl Cells {
@@ -38,19 +44,19 @@ impl Cells {
     pub(super) fn find_roots(&mut self, cx: &mut LayerContext<'_>) {
         let watch = &mut self.root_watch;
         let now = cx.now();
-        let mut roots: Vec<_> = directory(cx)
+        let directory = directory(cx);
+        let mut roots: Vec<_> = directory
             .roots(now)
             .filter(|root| root.name != self.own.name)
-            .map(|root| {
-                root.summary
-                    .contacts
-                    .iter()
-                    .map(|contact| contact.addr)
-                    .collect()
+            .map(|root| Root {
+                contacts: root.summary.contacts.iter().map(|it| it.addr).collect(),
+                name: root.name,
             })
             .collect();
         if roots.is_empty() {
-            return;
+            // A cell that is still listed has found its seeds, and needs no more visits.
+            let has_left = |root: &Root| directory.get(&root.name, now).is_none();
+            return watch.roots.retain(has_left);
         }
         if roots.len() > ROOTS_MAX {
             cx.shuffle(&mut roots);
@@ -86,6 +92,7 @@ impl Cells {
         let others = watch
             .roots
             .iter()
+            .map(|root| &root.contacts)
             .filter(|contacts| !seed.is_some_and(|seed| contacts.contains(&seed)));
         let contacts =
             others.filter_map(|contacts| Some(contacts[watch.turn.checked_rem(contacts.len())?]));
@@ -102,7 +109,7 @@ impl Cells {
         let works = |addr: &SocketAddr| self.subscriptions.works_at(*addr, cx.now());
         let mut seed = self.placement.seed();
         let mut sources = Vec::new();
-        for contacts in roots.iter().filter(|contacts| !contacts.is_empty()) {
+        for Root { contacts, .. } in roots.iter().filter(|root| !root.contacts.is_empty()) {
             let own_seed = seed.take_if(|seed| contacts.contains(seed));
             match contacts.iter().copied().find(works) {
                 Some(contact) => sources.push(contact),
