@@ -15,7 +15,7 @@ use thane_wire::rpc::{ChangeSession, ReadConsistentKeys, RenewSession, SessionCh
 
 use super::claim::{Reply, Request, Response};
 use super::{Event, lease_time};
-use crate::connection::{RPC_ADDR, try_connect, unconnected};
+use crate::connection::{RPC_ADDR, cell, try_connect, unconnected};
 use crate::kv::space::is_unsupported;
 
 pub(super) struct Requests {
@@ -157,6 +157,11 @@ impl Shared {
     /// Checks the agent's replica, which costs the voters nothing. The replica may be behind, so a
     /// loss is confirmed with the voters.
     fn verify(&self, client: &mut Client, session: &str) -> Result<Reply, RpcError> {
+        // In another cell, these reads would cost a metered line many times as much as the renewals,
+        // which report a loss too.
+        if cell(&self.parsed).is_some() && !self.is_agent_old.load(Ordering::Relaxed) {
+            return Ok(Reply::Done);
+        }
         for is_stale in [true, false] {
             let prefix = lock_key(&self.name).to_string();
             let read = ReadConsistentKeys {
