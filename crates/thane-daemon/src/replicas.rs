@@ -17,7 +17,7 @@ const CONSISTENT: &str = "consistent";
 /// The replicas of one agent at one moment.
 #[derive(Debug)]
 pub(crate) struct Replicas {
-    /// `None` while nothing on the agent uses consistent keys.
+    /// `None` while nothing on the agent uses consistent keys, or if its cell has none.
     pub(crate) consistent: Option<Freshness>,
     /// `None` until the consistent keys are loaded.
     pub(crate) consistent_usage: Option<ConsistentUsage>,
@@ -78,7 +78,7 @@ impl Replicas {
             }
         }
         Self {
-            consistent: node.consistent_freshness(),
+            consistent: consistent_freshness(node).await,
             consistent_usage: ConsistentUsage::read(node),
             stores,
             catalog: catalog_freshness(node).await,
@@ -107,6 +107,14 @@ impl Replicas {
             .chain(stores)
             .chain(others)
     }
+}
+
+/// A request for consistent keys in a cell without voters starts a replica that can never load. That
+/// request fails, but the agent is as healthy as before.
+async fn consistent_freshness(node: &Node) -> Option<Freshness> {
+    let freshness = node.consistent_freshness()?;
+    let is_futile = freshness == Freshness::Loading && node.has_no_voters().await;
+    (!is_futile).then_some(freshness)
 }
 
 /// Returns `None` if the node runs without services.

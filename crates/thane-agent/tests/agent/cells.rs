@@ -1,8 +1,10 @@
 //! Cells between real agents: commands, HTTP and DNS across them, and members that move.
 
 use std::net::{TcpListener, UdpSocket};
+use std::thread;
 
 use serde_json::{Value, json};
+use thane_test_support::wait_until;
 
 use crate::handlers::Scratch;
 use crate::support::commands::{try_command, wait_for_output};
@@ -240,6 +242,36 @@ fn a_cell_that_was_divided_off_gets_its_own_voters() {
 }
 
 #[test]
+fn a_site_without_voters_stays_ready_and_holds_locks_in_another_cell() {
+    let folders = Folders::new();
+    let data = format!("-data-dir={}", folders.of("dc"));
+    let dc = agent("dc", None, &["-cell=dc", "-order-voters=dc", &data]);
+    let free = TcpListener::bind("127.0.24.2:0").unwrap();
+    let web = free.local_addr().unwrap().to_string();
+    drop(free);
+    let site = agent(
+        "site",
+        Some(&dc),
+        &["-cell=shop", &format!("-http-addr={web}")],
+    );
+    wait_for(&site, "lock -cell=dc -wait=3s job echo held", "held\n");
+    let readiness = || fetch(&web, "GET /v1/thane/ready", "");
+    wait_until("the site is ready", || readiness().contains(" 200 OK"));
+
+    fails(&site, "kv -consistent get limit", "-cell=NAME");
+    assert!(readiness().contains(" 200 OK"));
+
+    // The renewals notice a lock that an operator has deleted.
+    thread::scope(|threads| {
+        let holder =
+            threads.spawn(|| fails(&site, "lock -cell=dc -lease=3s till sleep 600", "lost"));
+        wait_for(&dc, "voters status", "till");
+        succeeds(&dc, "kv -consistent delete locks/till");
+        holder.join().unwrap();
+    });
+}
+
+#[test]
 fn a_rebuilt_seed_reaches_all_cells_and_a_dead_cell_can_be_removed() {
     let handled = Scratch::new();
     let mut seed = agent("seed", None, &["-cell=hq"]);
@@ -336,7 +368,7 @@ fn a_cell_is_a_datacenter_also_through_a_gateway() {
         .lines()
         .find_map(|line| line.strip_prefix("x-consul-index: "))
         .unwrap();
-    std::thread::scope(|threads| {
+    thread::scope(|threads| {
         let blocked = threads.spawn(|| {
             fetch(
                 &web,

@@ -190,7 +190,14 @@ impl Node {
             None => self.view().problem(),
         };
         let is_partial = self.feature::<Replicas>().is_partial() && !self.view().is_full();
-        let message = if is_partial {
+        let has_no_voters = self.has_no_voters().await && !self.awaits_first_join().await;
+        let message = if has_no_voters && let Some(cell) = self.cells().own() {
+            format!(
+                "the consistent keys are not available: the cell {:?} has no voters; use the keys \
+                 of another cell with -cell=NAME or ?dc=NAME, or start agents with -voters",
+                cell.name
+            )
+        } else if is_partial {
             format!(
                 "the consistent keys are not available: {problem}; this agent holds only the keys \
                  that it uses (keep_prefixes), and loads the others from the voters"

@@ -433,6 +433,13 @@ impl Node {
         Some(voters::what_is_missing(&expected, &members))
     }
 
+    /// Whether this node neither expects any voters nor has found any.
+    #[doc(hidden)]
+    pub async fn has_no_voters(&self) -> bool {
+        let expects_none = lock(&self.feature::<Orderer>().expected).is_empty();
+        expects_none && matches!(self.authority().await, Ok(None))
+    }
+
     async fn no_authority(&self) -> CommandError {
         self.unavailable(match self.missing_authority().await {
             Some(why) => format!("total order is not available yet: {why}"),
