@@ -658,7 +658,7 @@ impl Node {
         self.cx.now = self.cx.now.max(now);
         let late = self.cx.now.since(expected);
         if late >= STALL_MIN {
-            self.cx.line.distrust_tests();
+            self.own_line.distrust_pings(&mut self.cx);
         }
         if self.cx.config.detector.pause_doubt
             && late > PAUSE_MIN.max(self.cx.config.probe_interval)

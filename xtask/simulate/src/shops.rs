@@ -116,13 +116,23 @@ pub(crate) async fn write(
     path: &str,
     value: Vec<u8>,
 ) -> Result<()> {
+    write_at(cluster, 0, method, path, value).await
+}
+
+pub(crate) async fn write_at(
+    cluster: &Arc<Cluster>,
+    host: usize,
+    method: Method,
+    path: &str,
+    value: Vec<u8>,
+) -> Result<()> {
     let attempt = || async {
-        let mut http = cluster.agent(0).http().await?;
+        let mut http = cluster.agent(host).http().await?;
         let response = http.send(method.clone(), path, value.clone()).await?;
         ensure!(response.status.is_success(), "{:?}", response.text());
         Ok(())
     };
-    persist("the first voter accepts a write", attempt).await
+    persist("the agent accepts a write", attempt).await
 }
 
 /// Publishes ten messages of 100 bytes a second.

@@ -2,12 +2,13 @@
 //!
 //! One late response does not show whose line is slow, or whether the peer was merely busy. It
 //! therefore starts a *line test*: pings to two voters and a random member, of which the first ack
-//! counts. Only responses raise the estimate, so silence never postpones a verdict.
+//! counts. Only packets that arrive raise the estimate, so silence never postpones a verdict.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::Context;
+use super::slow_lines::ROUND_TRIP_MAX;
 #[cfg(feature = "layers")]
 use crate::membership::entry::Answered;
 use crate::timers::Timer;
@@ -27,7 +28,7 @@ const CLEAR_TEST_GAP: Duration = Duration::from_secs(5);
 const RECENT_PROBES: usize = 3;
 /// The line has a queue if its round trip exceeds the shortest ever by this much. The jitter of a
 /// mobile network stays below it.
-const QUEUEING_MIN: Duration = Duration::from_millis(400);
+pub(crate) const QUEUEING_MIN: Duration = Duration::from_millis(400);
 /// A node that starts on a slow line fills it before it has measured it. Its first tests therefore
 /// assume that the shortest round trip is at most this long, which only a satellite exceeds.
 const EARLY_TESTS: u32 = 10;
@@ -65,13 +66,15 @@ impl Line {
     pub(crate) fn distrust_tests(&mut self) {
         self.tests.clear();
     }
-
-    fn usual_round_trip(&self) -> Option<Duration> {
-        self.recent.iter().flatten().min().copied()
-    }
 }
 
 impl Context {
+    /// The fastest round trip of the latest probes, or zero before the first.
+    pub(crate) fn usual_round_trip(&self) -> Duration {
+        let recent = self.line.recent.iter().flatten();
+        recent.min().copied().unwrap_or_default()
+    }
+
     /// The round trip of this node's line while it is unusually long, and otherwise zero.
     pub(crate) fn line_delay(&self) -> Duration {
         let delay = self.line.delay;
@@ -97,7 +100,7 @@ impl Context {
             .table
             .find(name)
             .and_then(|id| self.table[id].answered());
-        let usual = self.line.usual_round_trip().unwrap_or_default();
+        let usual = self.usual_round_trip();
         let own = answered.and_then(Answered::usual_rtt).unwrap_or(usual);
         own.min(usual).max(self.line_delay())
     }
@@ -105,7 +108,7 @@ impl Context {
     /// Records the round trip of a probe that needed no relay.
     pub(crate) fn note_round_trip(&mut self, round_trip: Duration) {
         // A line that is always this slow, such as a satellite's, needs no test.
-        let usual = self.line.usual_round_trip().unwrap_or_default();
+        let usual = self.usual_round_trip();
         if round_trip > usual + QUEUEING_MIN {
             self.note_response_time(round_trip);
         }
@@ -118,11 +121,19 @@ impl Context {
     /// Records how long a response took. A late one counts as the line's delay until a test knows
     /// better, which on a fast line takes one round trip.
     pub(crate) fn note_response_time(&mut self, time: Duration) {
-        let usual = self.line.usual_round_trip().unwrap_or_default();
+        let usual = self.usual_round_trip();
         if time >= LATE.max(2 * usual) && self.now >= self.line.next_test && self.test_line() {
             let delay = time.min(DELAY_MAX).max(self.line_delay());
             self.line.delay = Some((delay, self.now));
         }
+    }
+
+    /// Assumes the longest queue until a test knows better, because the line drops or delays the acks
+    /// that would measure it.
+    pub(crate) fn note_overflow(&mut self) {
+        self.line.delay = Some((ROUND_TRIP_MAX.max(self.line_delay()), self.now));
+        self.line.next_test = self.now;
+        self.test_line();
     }
 
     /// Schedules a test. Returns false if this node makes none, as with Serf's detector.
@@ -164,8 +175,7 @@ impl Context {
         };
         for (members, seq) in [(references, test.voters_seq), (others, test.other_seq)] {
             for id in members {
-                let ping = self.encode_short_ping(seq, id);
-                self.send_to_member(id, self.table[id].reached_at(), &[ping]);
+                self.send_test_ping(seq, id);
             }
         }
 
@@ -177,7 +187,7 @@ impl Context {
     }
 
     /// Chooses members that can respond without a handshake, preferably on fast lines.
-    fn choose_for_test(
+    pub(crate) fn choose_for_test(
         &mut self,
         count: usize,
         is_wanted: impl Fn(MemberId) -> bool,
@@ -186,10 +196,21 @@ impl Context {
         let unreached: BTreeSet<_> = unreached.filter_map(|name| self.table.find(name)).collect();
         let mut chosen =
             self.choose_observers(4 * count, |id| is_wanted(id) && !unreached.contains(&id));
-        chosen.retain(|id| !self.lacks_keys(*id) && self.has_short_pings(*id));
+        chosen.retain(|id| self.can_test_with(*id));
         chosen.sort_by_key(|id| self.has_slow_line(*id));
         chosen.truncate(count);
         chosen
+    }
+
+    /// Sends a ping that carries no gossip.
+    pub(crate) fn send_test_ping(&mut self, seq: u32, id: MemberId) {
+        let ping = self.encode_short_ping(seq, id);
+        self.send_to_member(id, self.table[id].reached_at(), &[ping]);
+    }
+
+    /// Whether a ping to this member is small, and needs no handshake.
+    pub(crate) fn can_test_with(&self, id: MemberId) -> bool {
+        !self.lacks_keys(id) && self.has_short_pings(id)
     }
 
     /// Handles an ack. Returns whether it is the result of a test.

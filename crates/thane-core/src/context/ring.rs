@@ -10,7 +10,7 @@ use std::sync::Arc;
 use thane_wire::gossip::digest;
 
 use super::Context;
-use super::queues::{bytes_of, parts};
+use super::queues::bytes_of;
 use crate::gossip::broadcast_queue::Message;
 use crate::membership::capabilities::Capabilities;
 use crate::util::formulas::retransmit_limit;
@@ -136,8 +136,8 @@ impl Context {
             return false;
         }
         let mut receivers = self.successors().to_vec();
-        // On slow lines, a chain through the first successors must be enough.
         let first = receivers.first().copied();
+        // Members that are left out here may still get a copy in a later wave.
         receivers.retain(|id| Some(*id) == first || !self.withholds_gossip_from(Some(*id)));
         receivers.retain(|id| !self.spread.knowing.contains(&self.table[*id].reached_at()));
         let mut updates = mem::take(&mut self.ring.pending).into_iter().peekable();
@@ -150,11 +150,7 @@ impl Context {
             if bytes_of(&packet) > self.packet_room() {
                 continue;
             }
-            for &id in &receivers {
-                self.send_to_member(id, self.table[id].reached_at(), &parts(&packet));
-                self.measure_sent(&packet);
-                self.count_gossip(bytes_of(&packet));
-            }
+            self.send_copies(&packet, &receivers, first);
         }
         self.spread
             .knowing

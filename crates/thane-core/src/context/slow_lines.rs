@@ -12,8 +12,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_wire::gossip::kind;
+
 use super::Context;
+use super::line::DELAY_MAX;
+use super::queues::{bytes_of, parts};
 use super::ring::position;
+use super::streams::Stream;
+use crate::gossip::broadcast_queue::Message;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
@@ -22,13 +28,15 @@ use crate::util::time::Time;
 /// The rate of the layers' packets that one member may send to a slow member, and that a slow member
 /// may send in all. It is a third of 64 kbit/s, which leaves room for probes and streams.
 const BYTES_PER_SECOND: u32 = 2700;
+/// The rate at which a slow member sends while its line has a queue, so that the queue drains.
+const DRAINING_BYTES_PER_SECOND: u32 = 700;
 /// The rate of the core's gossip on a slow line. It allows for about one update in two seconds. Without
 /// a limit, accusations and their refutations would fill the line, and so cause more accusations.
 const GOSSIP_BYTES_PER_SECOND: u32 = 1500;
 /// How far ahead of their rate the packets may be.
 const BURST: Duration = Duration::from_millis(1500);
 /// The round trip that the failure detector allows a slow member. Some routers queue this long.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(3);
+pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(3);
 /// The approximate size of a packet's headers and encryption.
 const PACKET_OVERHEAD: usize = 75;
 /// How long the [`Wards`] of a layer are reused. Computing them visits every member.
@@ -95,21 +103,77 @@ impl Context {
         self.slow_lines.is_in_use |= self.has_slow_line(id);
     }
 
-    /// Counts a layer's packet against the rate of whichever line is slow. Returns false if it
+    /// Counts a packet against the rate of whichever line is slow. Returns false if it
     /// must be dropped.
     pub(crate) fn fits_slow_line(&mut self, to: MemberId, bytes: usize) -> bool {
+        self.fits_rate(to, bytes, BYTES_PER_SECOND)
+    }
+
+    fn fits_rate(&mut self, to: MemberId, bytes: usize, bytes_per_second: u32) -> bool {
         let now = self.now;
-        let line = if self.is_own_line_slow() {
-            self.own
-        } else {
-            to
+        let (line, rate) = match (self.is_own_line_slow(), self.is_line_delayed()) {
+            (true, true) => (self.own, DRAINING_BYTES_PER_SECOND),
+            (true, false) => (self.own, bytes_per_second),
+            (false, _) => (to, bytes_per_second),
         };
         let busy_until = self.slow_lines.busy_until.entry(line).or_insert(now);
         let fits = busy_until.since(now) < BURST;
         if fits {
-            *busy_until = now.max(*busy_until) + time_for(bytes, BYTES_PER_SECOND);
+            *busy_until = now.max(*busy_until) + time_for(bytes, rate);
         }
         fits
+    }
+
+    /// Whether a state exchange that can wait should do so, because another one is using a line that is
+    /// slow. Each carries all members, so they would mostly repeat each other.
+    pub(crate) fn defers_state_exchange(&self) -> bool {
+        let is_limited = self.is_own_line_slow() || self.is_line_delayed() || self.starts_slowly();
+        let is_running = |stream: &Stream| {
+            // An old exchange that has not connected is probably with a host that is down.
+            let may_progress = stream.connected || self.now.since(stream.begun) < DELAY_MAX;
+            may_progress && stream.purpose.exchanges_state()
+        };
+        is_limited && self.streams.values().any(is_running)
+    }
+
+    /// Whether the line to this member is slow at either end.
+    pub(crate) fn is_path_slow(&self, to: MemberId) -> bool {
+        self.is_own_line_slow() || self.has_slow_line(to)
+    }
+
+    /// Whether this node's line is slow, and has used up the rate of [`Context::fits_slow_line`].
+    pub(crate) fn is_own_rate_used_up(&self) -> bool {
+        let busy_until = self.slow_lines.busy_until.get(&self.own);
+        self.is_own_line_slow() && busy_until.is_some_and(|until| until.since(self.now) >= BURST)
+    }
+
+    /// Sends a packet of gossip to members, as far as slow lines allow. `first` is this node's first
+    /// successor on the ring. It gets the packet even if the rate of gossip is used up, so that a chain
+    /// of such copies reaches every member.
+    pub(crate) fn send_copies(
+        &mut self,
+        packet: &[Arc<Message>],
+        receivers: &[MemberId],
+        first: Option<MemberId>,
+    ) {
+        let bytes = bytes_of(packet);
+        // Applications can send more than any slow line carries. The rate of statements about members is
+        // low, and failure detection depends on them.
+        let is_for_users = packet.iter().all(|part| part.first() == Some(&kind::USER));
+        for &id in receivers {
+            let is_allowed = if Some(id) != first {
+                !self.withholds_gossip_from(Some(id))
+            } else if is_for_users && self.is_path_slow(id) {
+                self.fits_rate(id, bytes, GOSSIP_BYTES_PER_SECOND)
+            } else {
+                true
+            };
+            if is_allowed {
+                self.send_to_member(id, self.table[id].reached_at(), &parts(packet));
+                self.measure_sent(packet);
+                self.count_gossip(bytes);
+            }
+        }
     }
 
     fn has_gossip_to_spare(&self) -> bool {

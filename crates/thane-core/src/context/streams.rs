@@ -78,6 +78,19 @@ pub(crate) enum Purpose {
     PortTest { member: MemberId },
 }
 
+impl Purpose {
+    /// Whether the stream is an exchange of member lists that this node has begun.
+    pub(crate) const fn exchanges_state(&self) -> bool {
+        matches!(
+            self,
+            Self::PushPull { .. }
+                | Self::Survey { .. }
+                | Self::Inspect { .. }
+                | Self::Compare { .. }
+        )
+    }
+}
+
 /// The condition that a peer's member list must meet before this node reconnects to the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Requirement {

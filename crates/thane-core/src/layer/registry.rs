@@ -166,7 +166,10 @@ impl Layers {
         match self.call(cx, layer, |layer, cx| layer.on_message(cx, from, message)) {
             Some(Heard::News) => {
                 cx.counters.layer_messages += 1;
-                self.queue(cx, layer, message);
+                // Such a backlog would take minutes to send, long after the other members have it.
+                if !(cx.is_own_line_slow() && cx.must_save_gossip()) {
+                    self.queue(cx, layer, message);
+                }
             }
             Some(Heard::Again) => cx.counters.layer_messages_again += 1,
             Some(Heard::ForUsAlone) => cx.counters.layer_messages += 1,

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use super::LayerContext;
 use super::registry::frame;
+use crate::api::output::StreamId;
 use crate::context::slow_lines::{Wards, is_slow};
-use crate::context::streams::Stream;
+use crate::context::streams::{Purpose, Stream};
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 
@@ -15,14 +16,18 @@ use crate::membership::entry::Entry;
 const BRIEF: Duration = Duration::from_millis(200);
 
 impl LayerContext<'_> {
-    /// This layer's conversations that have lasted for a while. Links are not included.
-    fn long_conversations(&self) -> impl Iterator<Item = &Stream> {
+    /// This layer's conversations. Links are not included.
+    fn conversations(&self) -> impl Iterator<Item = &Stream> {
         self.cx.streams.values().filter(|stream| {
             let is_link = !stream.idle_timeout.is_zero();
-            stream.is_conversation_of(self.number)
-                && !is_link
-                && self.now().since(stream.begun) >= BRIEF
+            stream.is_conversation_of(self.number) && !is_link
         })
+    }
+
+    /// This layer's conversations that have lasted for a while.
+    fn long_conversations(&self) -> impl Iterator<Item = &Stream> {
+        self.conversations()
+            .filter(|stream| self.now().since(stream.begun) >= BRIEF)
     }
 
     /// Whether a conversation that this node has begun with this member is taking long. Another would
@@ -37,7 +42,33 @@ impl LayerContext<'_> {
     /// Whether this node's line is slow, and one of this layer's conversations is using it. Each stream
     /// has a minimum window, so a dozen would fill the queue.
     pub(crate) fn is_line_occupied(&mut self) -> bool {
-        self.long_conversations().next().is_some() && self.sends_sparingly()
+        // One packet can announce dozens of updates, so even a new conversation counts if the line is
+        // known to be slow.
+        let is_used = if self.cx.is_own_line_slow() {
+            self.conversations().next().is_some()
+        } else {
+            self.long_conversations().next().is_some()
+        };
+        is_used && self.sends_sparingly()
+    }
+
+    /// Whether a fetch from this member should be left to a later comparison, because this node's line
+    /// or that member's is slow and in use.
+    pub(crate) fn is_path_occupied(&mut self, name: &str) -> bool {
+        let peer = self.cx.table.find(name).map(|id| &self.cx.table[id]);
+        let slow_addr = peer.filter(|peer| is_slow(peer)).map(Entry::reached_at);
+        let uses_slow_line = |stream: &Stream| Some(stream.peer) == slow_addr;
+        self.conversations().any(uses_slow_line) || self.is_line_occupied()
+    }
+
+    /// Whether a peer should be turned away, because this node's line is slow and an earlier
+    /// conversation that a peer has begun is using it. Peers can get the same data from each other.
+    pub(crate) fn is_serving_earlier_peer(&self, stream: StreamId) -> bool {
+        let Some(asking) = self.cx.streams.get(&stream) else {
+            return false;
+        };
+        let is_earlier = |it: &Stream| it.purpose == Purpose::Inbound && it.begun < asking.begun;
+        self.cx.is_own_line_slow() && self.conversations().any(is_earlier)
     }
 
     /// Whether this node's line is known to be slow, or has a queue.
@@ -106,7 +137,7 @@ impl LayerContext<'_> {
         let Ok(id) = self.listener(to) else {
             return;
         };
-        if !self.cx.is_own_line_slow() && !self.cx.has_slow_line(id) {
+        if !self.cx.is_path_slow(id) {
             _ = self.send(to, message);
         } else if message.len() <= self.room() && self.cx.fits_slow_line(id, message.len()) {
             // The rate bounds these packets, and a sponsor may have more wards than one input allows.

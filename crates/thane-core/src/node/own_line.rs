@@ -1,8 +1,11 @@
 //! Deciding whether this node's line is [slow](crate::context::slow_lines), and announcing that.
 
-use std::ops::Range;
+mod overflow;
+
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use self::overflow::OverflowWatch;
 use super::Node;
 use crate::api::notice::{Level, Subsystem};
 use crate::context::{Context, LifeState};
@@ -11,12 +14,21 @@ use crate::util::time::Time;
 
 /// The number of consecutive tests that must find a queue. A single one may follow a short burst.
 const QUEUED_TESTS_MIN: u32 = 2;
-/// The traffic at which a queue is this node's own doing, in bytes per second and direction. Below, it
-/// is little more than an idle node's. Above, the line can carry gossip.
-const SLOW_RATES: Range<u64> = 2_000..256_000;
+/// The traffic from which less gossip would shorten a queue, in bytes per second in either direction.
+/// Below, it is little more than an idle node's.
+const BUSY_RATE: u64 = 2_000;
+/// Below this traffic, a lasting queue is another program's. The slowest supported line carries twice as
+/// much, and headers take less than half.
+const FILLING_RATE: u64 = 4_000;
+/// A line that delivers this many bytes per second can carry gossip. What the node sends proves nothing,
+/// because the line may drop it.
+const FAST_RATE: u64 = 256_000;
 /// How long a line counts as slow. Afterward only a new queue shows that it still is, so each
 /// recurrence doubles the time.
 const SLOW_FOR: Duration = Duration::from_secs(600);
+/// The same after an [overflow](overflow) that no test confirms. Missing acks are weaker evidence than
+/// late ones, so a mistake should not last long.
+const OVERFLOWED_FOR: Duration = Duration::from_secs(20);
 const DOUBLINGS_MAX: u32 = 5;
 /// The approximate size of a handshake in each direction, which the node does not see.
 const HANDSHAKE_BYTES: u64 = 1500;
@@ -27,10 +39,13 @@ const REPORTED_FOR: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub(super) struct OwnLine {
-    /// The bytes that had been sent and received at the last measurement, and its time.
-    counted: ([u64; 2], Time),
+    /// The traffic up to the last measurement, and its time.
+    counted: (Traffic, Time),
     /// The traffic before that measurement in the busier direction, in bytes per second.
     rate: u64,
+    /// Whether the node received at least [`FAST_RATE`] in that time.
+    is_fast: bool,
+    overflow: OverflowWatch,
     /// Until when a queue may be this node's own.
     busy_until: Time,
     slow_until: Time,
@@ -50,28 +65,62 @@ pub struct LineReport {
 }
 
 impl OwnLine {
+    /// Handles an ack. Returns whether it shows that the line does not overflow.
+    pub(super) fn acked(&mut self, seq: u32) -> bool {
+        self.overflow.acked(seq)
+    }
+
+    /// Forgets the pings in flight, because this node was too busy to read their acks in time.
+    pub(super) fn distrust_pings(&mut self, cx: &mut Context) {
+        cx.line.distrust_tests();
+        self.overflow.abandon_check();
+    }
+
     fn measure_rate(&mut self, cx: &Context) {
-        let counters = &cx.counters;
-        // A stream's message counts as sent when it is queued, which says nothing about the line.
-        let handshakes = cx
-            .identities
-            .as_ref()
-            .map_or(0, |it| it.counters.handshakes)
-            * HANDSHAKE_BYTES;
-        let totals = [
-            handshakes + counters.packet_bytes_sent,
-            handshakes + counters.packet_bytes_received + counters.stream_bytes_received,
-        ];
         let (before, since) = self.counted;
-        // A shorter period could fall between two bursts.
         let elapsed = cx.now.since(since);
-        if elapsed >= Duration::from_secs(1) {
-            let bytes = totals[0]
-                .saturating_sub(before[0])
-                .max(totals[1].saturating_sub(before[1]));
-            self.rate = (bytes as f64 / elapsed.as_secs_f64()) as u64;
-            self.counted = (totals, cx.now);
+        // A shorter period could fall between two bursts.
+        if elapsed < Duration::from_secs(1) {
+            return;
         }
+        let total = Traffic::of(cx);
+        let traffic = total.since(before);
+        let rate_of = |bytes: u64| (bytes as f64 / elapsed.as_secs_f64()) as u64;
+        self.rate = rate_of(traffic.busier_direction());
+        self.is_fast = rate_of(traffic.received) >= FAST_RATE;
+        self.counted = (total, cx.now);
+    }
+}
+
+/// Bytes on this node's line.
+#[derive(Debug, Clone, Copy, Default)]
+struct Traffic {
+    sent: u64,
+    received: u64,
+}
+
+impl Traffic {
+    /// The traffic since the node started.
+    fn of(cx: &Context) -> Self {
+        let counters = &cx.counters;
+        let identities = cx.identities.as_ref();
+        let handshakes = identities.map_or(0, |it| it.counters.handshakes) * HANDSHAKE_BYTES;
+        Self {
+            // A stream's message counts as sent when it is queued, which says nothing about the line.
+            sent: handshakes + counters.packet_bytes_sent,
+            received: handshakes + counters.packet_bytes_received + counters.stream_bytes_received,
+        }
+    }
+
+    const fn since(self, earlier: Self) -> Self {
+        Self {
+            sent: self.sent.saturating_sub(earlier.sent),
+            received: self.received.saturating_sub(earlier.received),
+        }
+    }
+
+    fn busier_direction(self) -> u64 {
+        self.sent.max(self.received)
     }
 }
 
@@ -84,6 +133,19 @@ impl Node {
             is_slow: self.cx.is_own_line_slow(),
             foreign_queue: foreign_queue.map(|(delay, _)| delay),
         }
+    }
+
+    /// Runs after every packet.
+    pub(super) fn watch_for_overflow(&mut self, from: SocketAddr) {
+        let cx = &mut self.cx;
+        let line = &mut self.own_line;
+        let may_announce = cx.observes() && !self.layers.is_empty() && !cx.is_own_line_slow();
+        if !may_announce || line.is_fast || !line.overflow.packet_arrived(cx, from) {
+            return;
+        }
+        line.slow_until = cx.now + OVERFLOWED_FOR * (1 << line.doublings);
+        cx.note_overflow();
+        self.review_line();
     }
 
     /// Runs with every probe and every test of the line.
@@ -99,18 +161,17 @@ impl Node {
                 .values()
                 .any(|it| it.moved_at.is_some_and(is_recent))
         };
-        if line.rate >= SLOW_RATES.start {
+        if line.rate >= FILLING_RATE {
             line.busy_until = cx.now + DRAINING;
         }
         if has_queue && cx.now >= line.busy_until && !has_transfer() {
             line.foreign_queue = cx.line.last_queue;
         }
 
-        let has_layers = !self.layers.is_empty();
-        let is_filled = has_queue && has_layers && SLOW_RATES.contains(&line.rate);
-        if is_filled {
+        let is_filled = has_queue && line.rate >= BUSY_RATE && !line.is_fast;
+        if is_filled && !self.layers.is_empty() {
             line.slow_until = cx.now + SLOW_FOR * (1 << line.doublings);
-        } else if line.rate >= SLOW_RATES.end && !cx.is_line_delayed() {
+        } else if line.is_fast && !cx.is_line_delayed() {
             line.slow_until = cx.now;
         }
         let is_slow = cx.now < line.slow_until;

@@ -88,6 +88,7 @@ impl Node {
         self.detector.packet_received_from(&mut self.cx, from);
         self.detector.note_packet_from(&mut self.cx, from);
         self.cx.received_from(from);
+        self.watch_for_overflow(from);
     }
 
     /// Returns whether a packet is meant for the previous owner of this node's address, in which
@@ -245,6 +246,7 @@ impl Node {
         if self.detector.relay_acked(&mut self.cx, ack.seq)
             || self.cx.partition_check_acked(ack.seq)
             || self.cx.line_test_acked(ack.seq)
+            || self.own_line.acked(ack.seq)
         {
             return;
         }

@@ -81,6 +81,11 @@ impl Node {
         payload: Option<&[u8]>,
         op: Option<OpId>,
     ) {
+        // The search for former members is over, and its other exchanges would only repeat the first.
+        let is_superfluous = self.cx.detector_has_peers() && self.cx.defers_state_exchange();
+        if let Some(op) = op.filter(|op| is_superfluous && self.rejoin.is_rejoining(*op)) {
+            return self.join_exchange_finished(op, peer, Ok(()));
+        }
         // A cell's contacts come from the directory. This node need not have met them before.
         let is_contact = op.is_some_and(|op| self.cx.fleet.joins.contains_key(&op));
         let purpose = if !self.cx.guards_reconnects() || is_contact || payload == Some(REMEMBERED) {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const CHUNK_BYTES_MIN: usize = 1200;
 /// The number of chunks into which a window is divided.
 const CHUNKS: usize = 4;
-/// The smallest window. Two chunks keep a line busy, and take a third of a second at 64 kbit/s.
+/// The smallest window, unless the delay exceeds [`DELAY_MAX`]. Two chunks keep a line busy, and take a third of a second at 64 kbit/s.
 const BYTES_MIN: usize = 2 * CHUNK_BYTES_MIN;
 /// The first window. It takes less than the `lan` profile's probe interval at 64 kbit/s.
 const BYTES_AT_START: usize = CHUNKS * CHUNK_BYTES_MIN;
@@ -28,9 +28,13 @@ const QUEUEING: Duration = Duration::from_millis(100);
 /// Acknowledgments have arrived together if they are less than this fraction (1/n) of their delay
 /// apart. On a full line, the fraction is 1/[`CHUNKS`].
 const TOGETHER: u32 = 4 * CHUNKS as u32;
-/// The window never grows at this delay. The first chunks may have met a full queue, and after a loss,
-/// acknowledgments arrive together too.
-const DELAY_MAX: Duration = Duration::from_millis(1200);
+/// At this delay the window shrinks, down to a single chunk, even if the delay has never been shorter.
+/// A stream that begins behind a full queue would otherwise take that queue for the path's delay. A
+/// satellite's round trip stays below it.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+/// A message up to this size may be sent beyond the window, unless it would end a chunk. Renewals then
+/// wait for no acknowledgment.
+const SMALL_BYTES_MAX: usize = CHUNK_BYTES_MIN / 2;
 /// After this long without a chunk, the line may be a different one, so the window starts over.
 const MEMORY: Duration = Duration::from_secs(5);
 
@@ -84,12 +88,14 @@ impl Window {
             self.acknowledged_at = now;
         }
         let chunk_bytes = (self.size / CHUNKS).max(CHUNK_BYTES_MIN);
-        if waiting == 0 || self.flight_bytes + chunk_bytes > self.size {
+        // The window may have shrunk since this chunk began.
+        let missing = chunk_bytes.saturating_sub(self.begun_bytes).max(1);
+        let is_full = self.flight_bytes + chunk_bytes > self.size;
+        let is_small = waiting <= SMALL_BYTES_MAX && waiting < missing;
+        if waiting == 0 || is_full && !is_small {
             return Allowance::default();
         }
 
-        // The window may have shrunk since this chunk began.
-        let missing = chunk_bytes.saturating_sub(self.begun_bytes).max(1);
         let bytes = waiting.min(missing);
         self.begun_bytes += bytes;
         let ends_chunk = bytes == missing;
@@ -115,7 +121,9 @@ impl Window {
 
         let is_clear = queueing < QUEUEING / 2;
         let is_together = gap < delay / TOGETHER;
-        if (is_clear || is_together) && delay < DELAY_MAX {
+        if delay >= DELAY_MAX && !is_together {
+            self.size = self.size.saturating_sub(bytes).max(CHUNK_BYTES_MIN);
+        } else if (is_clear || is_together) && delay < DELAY_MAX {
             // If both hold, the whole window has passed in a quarter of the round trip.
             let growth = if is_clear && is_together {
                 3 * bytes
@@ -125,7 +133,7 @@ impl Window {
             if is_used {
                 self.size = (self.size + growth).min(BYTES_MAX);
             }
-        } else if queueing > QUEUEING {
+        } else if queueing > QUEUEING && self.size > BYTES_MIN {
             self.size = self.size.saturating_sub(bytes / 2).max(BYTES_MIN);
         }
         Ok(())
@@ -212,6 +220,18 @@ mod tests {
         };
         busy.run(&mut window, start, 10_000 * MILLISECOND);
         assert!(window.size > BYTES_MAX / 2, "{}", window.size);
+    }
+
+    #[test]
+    fn a_stream_that_begins_behind_a_full_queue_keeps_one_chunk_in_it() {
+        let start = Instant::now();
+        let mut window = Window::new(start);
+        path(64, 3000).run(&mut window, start, 10_000 * MILLISECOND);
+        assert_eq!(window.size, CHUNK_BYTES_MIN);
+
+        let now = window.acknowledged_at;
+        while window.take(usize::MAX, now).bytes > 0 {}
+        assert_eq!(window.take(200, now).bytes, 200, "a renewal does not wait");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thane::access::{Grant, Kind, OperatorKey, Rules, Scope};
 use thane::testing::{Line, Network};
-use thane::{Builder, Node, Profile, Status};
+use thane::{Builder, Coalesce, Node, Profile, Status};
 use thane_test_support::poll_async;
 use tokio::io::{self, AsyncReadExt as _};
 use tokio::time::{Instant, sleep};
@@ -114,6 +114,96 @@ async fn a_member_whose_line_is_full_gets_each_write_once_and_is_still_found_dea
     assert!(time_until("the silent member has failed", has_failed).await < 30 * SECOND);
 }
 
+/// The ways in which an application can offer a slow line ten times what it carries.
+#[derive(Debug, Clone, Copy)]
+enum Burst {
+    /// Gossip carries these values.
+    SmallValues,
+    /// Gossip announces these values, and members fetch them.
+    LargeValues,
+    Events,
+}
+
+impl Burst {
+    async fn run(self, node: &Node, time: Duration) {
+        const GAP: Duration = Duration::from_millis(12);
+        for number in 0..time.div_duration_f32(GAP) as u32 {
+            let key = format!("key/{}", number % 50);
+            match self {
+                Self::SmallValues => node.kv().put(&key, noise(number, 900)).await.unwrap(),
+                Self::LargeValues => node.kv().put(&key, noise(number, 1500)).await.unwrap(),
+                Self::Events => {
+                    let event = node.user_event("burst", noise(number, 300), Coalesce::No);
+                    event.await.unwrap();
+                }
+            }
+            sleep(GAP).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_overflows_a_slow_line_only_for_a_moment() {
+    for burst in [Burst::SmallValues, Burst::LargeValues, Burst::Events] {
+        for writer in [0, 5] {
+            let net = Network::new(1);
+            let nodes = cluster(6, |name| builder(&net, name).profile(Profile::Wan)).await;
+            net.set_line("n5", SLOWEST);
+            let case = format!("{burst:?} from n{writer}");
+
+            burst.run(&nodes[writer], 4 * SECOND).await;
+            assert!(nodes[5].line_report().await.is_slow, "{case}");
+            let before = net.usage("n5");
+            burst.run(&nodes[writer], 10 * SECOND).await;
+            let usage = net.usage("n5") - before;
+            assert_eq!(usage.packets_dropped, 0, "{case}");
+            assert!(usage.connections < 60, "{case}: {usage:?}");
+
+            let values = |node: &Node| -> Vec<_> {
+                let keys = (0..50).map(|number| format!("key/{number}"));
+                keys.map(|key| node.kv().get(&key).map(|it| it.value))
+                    .collect()
+            };
+            let is_same = async || values(&nodes[0]) == values(&nodes[5]);
+            let time = time_until("the stores are the same", is_same).await;
+            assert!(time < 60 * SECOND, "{case}: {time:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partition_during_a_burst_is_not_mistaken_for_an_overflow() {
+    for seed in 1..=5 {
+        let net = Network::new(seed);
+        let nodes = cluster(8, |name| builder(&net, name)).await;
+        let cut = async {
+            sleep(SECOND).await;
+            net.partition(["n0", "n1"], ["n2", "n3", "n4", "n5", "n6", "n7"]);
+        };
+        tokio::join!(Burst::SmallValues.run(&nodes[0], 5 * SECOND), cut);
+        for node in &nodes {
+            assert!(!node.line_report().await.is_slow, "{seed}: {}", node.name());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_values_that_are_announced_together_share_a_connection() {
+    let net = Network::new(1);
+    let nodes = cluster(2, |name| builder(&net, name)).await;
+    net.delay(SECOND / 50);
+    let before = net.usage("n1");
+    for number in 0..30 {
+        let key = format!("key/{number}");
+        nodes[0].kv().put(&key, noise(number, 2000)).await.unwrap();
+    }
+
+    let has_all = async || nodes[1].kv().list("key/").count() == 30;
+    assert!(time_until("all values have arrived", has_all).await < SECOND);
+    let connections = (net.usage("n1") - before).connections;
+    assert!(connections <= 3, "{connections}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_queue_of_another_program_is_reported_as_such() {
     let net = Network::new(1);
@@ -206,6 +296,24 @@ async fn sites_with_wan_share_keys_while_the_data_center_is_gone_and_after_its_r
     let has_key = async || rebuilt.shared().get("outage").is_some();
     assert!(time_until("the data center has the key", has_key).await < 10 * SECOND);
     assert!(time_to_share(&rebuilt, "back", sites).await < 10 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_that_started_without_its_seed_is_left_alone_once_it_has_found_it() {
+    let net = Network::new(1);
+    let data_center = site(&net, "n0").start().await.unwrap();
+    net.add("n1");
+    net.partition(["n0"], ["n1"]);
+    let shop = site(&net, "n1").start().await.unwrap();
+    sleep(60 * SECOND).await;
+    net.heal();
+    time_to_share(&data_center, "key", &[shop]).await;
+    sleep(90 * SECOND).await;
+
+    let before = net.usage("n1");
+    sleep(600 * SECOND).await;
+    let connections = (net.usage("n1") - before).connections;
+    assert!(connections <= 15, "{connections}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,11 +10,12 @@ use crate::{
     cluster::{Cluster, Stop},
     shops::{
         Download, Job, SECOND, WAN, announcements, count_failures, idle, letters, publish_steadily,
-        put, steadily, traffic, wait_for_store, watch_all, with_shops,
+        put, steadily, traffic, wait_for_store, watch_all, with_shops, write_at,
     },
     world::World,
 };
 use anyhow::Result;
+use http::Method;
 use std::{fmt::Display, ops::Range, sync::Arc, time::Duration};
 use thane::testing::Line;
 use thane_sim::SimRng;
@@ -44,6 +45,11 @@ const ANNOUNCEMENT_BYTES: f64 = 8000.0;
 const QUEUE_SHARE: f64 = 0.8;
 /// A bulk write has this many values of this size.
 const BULK: (u32, usize) = (100, 1000);
+/// A burst makes this many writes of that size in a second, which is ten times what the slowest line
+/// carries. It lasts for a whole renewal interval of the job, and keeps overwriting as many keys as a
+/// bulk write has.
+const BURST_RATE: u32 = 80;
+const BURST_SECONDS: u32 = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
@@ -55,13 +61,17 @@ enum Event {
     BusyStore,
     BulkStore,
     BulkKeys,
+    /// The data center writes to the store much faster than a line carries.
+    StoreBurst,
+    /// The shop that has the job does.
+    ShopBurst,
     /// Another program fills the queue of the shop that has the job. Only `wan` allows for that.
     Download,
     /// Like a download, but the queue overflows.
     Overflow,
 }
 
-const EVENTS: [Event; 9] = [
+const EVENTS: [Event; 11] = [
     Event::Restart,
     Event::VoterRestart,
     Event::Outage,
@@ -69,6 +79,8 @@ const EVENTS: [Event; 9] = [
     Event::BusyStore,
     Event::BulkStore,
     Event::BulkKeys,
+    Event::StoreBurst,
+    Event::ShopBurst,
     Event::Download,
     Event::Overflow,
 ];
@@ -260,6 +272,8 @@ impl Run {
                     put(&cluster, &path, letters(number, BULK.1)).await?;
                 }
             }
+            Event::StoreBurst => self.burst(0).await?,
+            Event::ShopBurst => self.burst(self.shops.start).await?,
             Event::Download => {
                 let window = (QUEUE_SHARE * self.queue_bytes) as usize;
                 let _download = Download::with_window(&cluster, self.shops.start, window).await?;
@@ -284,6 +298,18 @@ impl Run {
             put(&self.cluster, &path, letters(self.store_keys, BULK.1)).await?;
             self.store_keys += 1;
         }
+        Ok(())
+    }
+
+    async fn burst(&mut self, host: usize) -> Result<()> {
+        let (keys, size) = BULK;
+        let write = async |number: u32| {
+            let path = format!("/v1/thane/kv/prices/{}", self.store_keys + number % keys);
+            let value = letters(number, size);
+            write_at(&self.cluster, host, Method::PUT, &path, value).await
+        };
+        steadily(SECOND / BURST_RATE, BURST_RATE * BURST_SECONDS, write).await?;
+        self.store_keys += keys;
         Ok(())
     }
 

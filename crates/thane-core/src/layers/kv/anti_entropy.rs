@@ -130,7 +130,7 @@ impl Replica {
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         // A peer would copy the part that has arrived so far, and then need a slow comparison for
         // the rest.
-        if self.keys_to_copy() > 0 || self.comparisons.defer(cx) {
+        if self.keys_to_copy() > 0 || self.comparisons.defer(cx) || cx.is_line_occupied() {
             self.comparisons.schedule.skip();
         } else if self.comparisons.schedule.is_due(cx.now()) {
             let peers = if self.anti_entropy.is_complete {

@@ -47,7 +47,7 @@ pub const CHANGES_WAITING_MAX: usize = 1 << 16;
 pub const TURN_BYTES_MAX: usize = 512 << 10;
 /// Ranges with fewer keys than this are compared key by key; larger ranges are compared by hash.
 pub const LISTED_MAX: usize = 32;
-/// Maximum number of large values that are fetched concurrently.
+/// Maximum number of members from which large values are fetched concurrently.
 pub const FETCHES_MAX: usize = 16;
 
 /// Like [`KEYS_MAX`], but for the store that cells share.

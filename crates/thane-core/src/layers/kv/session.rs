@@ -57,6 +57,9 @@ const UNSLICED_ENTRIES_MAX: usize = 512;
 /// more.
 const BULK_KEYS_MIN: u64 = 4096;
 const BULK_FACTOR: u64 = 4;
+/// Maximum number of steps that wait in a session that fetches changes. Each change takes two. Beyond
+/// that, a comparison is cheaper.
+const FETCH_STEPS_MAX: usize = 128;
 /// Leases from another cell are gossiped up to this age.
 const GOSSIPED_LEASE_AGE_MAX: Duration = Duration::from_secs(10);
 
@@ -65,8 +68,8 @@ pub(super) enum Purpose {
     /// A full comparison of two replicas.
     #[default]
     All,
-    /// Fetching one change that is too large for gossip.
-    OneKey,
+    /// Fetching changes that are too large for gossip.
+    Fetch,
     /// Asking a peer which of this member's writes it has seen.
     Identity,
 }
@@ -145,7 +148,8 @@ impl Replica {
         }
     }
 
-    /// Fetches a change that is too large for gossip.
+    /// Fetches a change that is too large for gossip. If that is not possible now, the comparison that
+    /// follows every announcement brings the change.
     pub(super) fn fetch(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -154,9 +158,6 @@ impl Replica {
         hash: u64,
         id: ChangeId,
     ) {
-        if cx.is_line_occupied() {
-            return self.comparisons.schedule.extend(cx);
-        }
         // The first message would list every part, since the peer may not support slices.
         if contents
             .with_hash(hash)
@@ -173,9 +174,16 @@ impl Replica {
         if !id.deletes {
             pending.push_back(Step::Want(WriteRef { hash, dot: id.dot }));
         }
-        let first = Message::new(cx);
-        if self.comparisons.sessions.len() < FETCHES_MAX {
-            self.open(cx, contents, from, first, pending, Purpose::OneKey);
+
+        // A connection for each change would cost a handshake that is larger than most changes.
+        let mut sessions = self.comparisons.sessions.values_mut();
+        if let Some(running) = sessions.find(|it| it.is_fetching_from(from)) {
+            if running.pending.len() < FETCH_STEPS_MAX {
+                running.pending.append(&mut pending);
+            }
+        } else if self.comparisons.sessions.len() < FETCHES_MAX && !cx.is_path_occupied(from) {
+            let first = Message::new(cx);
+            self.open(cx, contents, from, first, pending, Purpose::Fetch);
         }
     }
 
@@ -203,7 +211,7 @@ impl Replica {
     /// Prevents running sessions from merging version vectors, after the replica was rolled back.
     pub(super) fn abort_sessions(&mut self) {
         for session in self.comparisons.sessions.values_mut() {
-            session.purpose = Purpose::OneKey;
+            session.purpose = Purpose::Fetch;
             session.seen = None;
             session.fetched = FetchedEntries::default();
         }
@@ -228,6 +236,7 @@ impl Replica {
         event: &Talk<'_>,
     ) {
         match self.comparisons.receive(cx, stream, event) {
+            Some(Incoming::Request(_)) if self.is_sparing_line(cx, stream) => cx.close(stream),
             Some(Incoming::Request(request)) => {
                 let response = self.handle_request(cx, contents, request);
                 respond(cx, stream, response);
@@ -438,6 +447,14 @@ impl Replica {
     }
 
     // ---- the side that replies ----
+
+    /// Whether to end a peer's session for the sake of a slow line. Another cell may have no other
+    /// source.
+    fn is_sparing_line(&self, cx: &mut LayerContext<'_>, stream: StreamId) -> bool {
+        cx.is_serving_earlier_peer(stream)
+            && cx.is_spared()
+            && !self.imports.is_from_other_cell(stream)
+    }
 
     /// Replies to a request. Returns `None` to close the session.
     fn handle_request(
@@ -878,6 +895,10 @@ impl Session {
     }
 
     /// Writes as many pending steps as fit in one message.
+    fn is_fetching_from(&self, peer: &str) -> bool {
+        self.purpose == Purpose::Fetch && *self.with == *peer
+    }
+
     fn write_next(&mut self, cx: &LayerContext<'_>, contents: &Contents, message: &mut Message) {
         if keeps_writers(cx) {
             message.push(&Part::Slices);

@@ -67,6 +67,8 @@ pub(crate) struct Rumors<Id, Body> {
     /// count.
     requests: BTreeMap<Id, (Time, u32)>,
     outbox: Outbox,
+    /// The member to which a spared node sends its current rumors.
+    relay: Option<Arc<str>>,
     /// The number of the first rumor that has not been considered for the outbox.
     next_for_wards: u64,
 }
@@ -103,6 +105,7 @@ impl<Id, Body> Default for Rumors<Id, Body> {
             round_is_set: false,
             requests: BTreeMap::new(),
             outbox: Outbox::default(),
+            relay: None,
             next_for_wards: 0,
         }
     }
@@ -282,7 +285,15 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         }
     }
 
-    fn choose_targets(&self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
+    fn choose_targets(&mut self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
+        // Each further member would open a connection for the large updates, and fetch them again.
+        if cx.is_spared() && self.hot.len() > 1 {
+            let relay = self.relay.take().filter(|relay| cx.is_live(relay));
+            self.relay = relay.or_else(|| cx.choose_fast(1).pop());
+            return self.relay.iter().cloned().collect();
+        }
+        self.relay = None;
+
         // With several rumors, any member may be missing one.
         let aware = if self.hot.len() == 1 {
             &self.aware[..]

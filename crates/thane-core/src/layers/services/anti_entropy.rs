@@ -290,7 +290,7 @@ impl Replica {
     pub(super) fn fetch(&mut self, cx: &mut LayerContext<'_>, from: &str, id: ChangeId) {
         let sessions = &self.comparisons.sessions;
         let is_running = sessions.values().any(|it| it.about.as_ref() == Some(&id));
-        if sessions.len() < FETCHES_MAX && !is_running && !cx.is_line_occupied() {
+        if sessions.len() < FETCHES_MAX && !is_running && !cx.is_path_occupied(from) {
             self.open(cx, from, &Part::Show(Arc::clone(&id.0)), Some(id), None);
         } else {
             self.comparisons.schedule.extend(cx);

@@ -345,10 +345,8 @@ impl Topics {
         }
         if is_short {
             send_parts(cx, by, &[Part::Ask(wanted)]);
-        } else if cx.slow_streams().next().is_some() {
+        } else if cx.slow_streams().next().is_some() || cx.is_path_occupied(by) {
             // More transfers would only share the line.
-            self.schedule.extend(cx);
-        } else if cx.is_line_occupied() {
             self.schedule.extend(cx);
         } else if let Some(stream) = anti_entropy::fetch(cx, by, wanted) {
             self.fetches.insert(stream, id);

@@ -133,6 +133,11 @@ impl Node {
     }
 
     pub(in crate::node) fn extra_push_pull(&mut self) {
+        if self.cx.defers_state_exchange() {
+            let later = self.cx.now + self.cx.config.probe_interval;
+            self.cx.timers.set(later, Timer::ExtraPushPull);
+            return;
+        }
         self.anti_entropy.newcomers.due = false;
         self.anti_entropy.newcomers.heard = 0;
         let is_paused =

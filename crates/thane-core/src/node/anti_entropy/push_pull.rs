@@ -47,6 +47,7 @@ impl Node {
         );
         self.anti_entropy.allow_extra_push_pulls();
         if !self.cx.push_pull_must_wait()
+            && !self.cx.defers_state_exchange()
             && let Some(id) = choose_partner(&mut self.cx)
             && !self.begin_spot_check(id)
         {

@@ -20,7 +20,7 @@
 use thane_wire::limits::COMPOUND_PARTS_MAX;
 
 use crate::context::Context;
-use crate::context::queues::{CALM_MAX, Queue, parts};
+use crate::context::queues::{CALM_MAX, Queue};
 use crate::context::send_rate::RUSH_GAP;
 use crate::gossip::broadcast_queue::Whose;
 use crate::node::dissemination::Dissemination;
@@ -103,6 +103,10 @@ impl Dissemination {
         let mut sends = 0;
         let room = cx.packet_room();
         for _ in 0..PACKETS_MAX {
+            // The application then waits for this node's line. Other members' messages have other ways.
+            if whose == Whose::Ours && cx.is_own_rate_used_up() {
+                break;
+            }
             let mut to = cx.successors().to_vec();
             let random = if cx.ring.has_outsiders {
                 members
@@ -122,10 +126,7 @@ impl Dissemination {
                 break;
             }
             sends += to.len();
-            for id in to {
-                cx.send_to_member(id, cx.table[id].reached_at(), &parts(&messages));
-                cx.measure_sent(&messages);
-            }
+            cx.send_copies(&messages, &to, to.first().copied());
         }
         sends.min(sends_max)
     }

@@ -177,7 +177,8 @@ impl Gatekeeper {
         let to = cx.table[id].reached_at();
         let may_repair = self
             .last_repair
-            .is_none_or(|last| cx.now.since(last) >= REPAIR_GAP);
+            .is_none_or(|last| cx.now.since(last) >= REPAIR_GAP)
+            && !cx.defers_state_exchange();
         if may_repair && cx.is_proof_outdated(id) {
             // The member sends its signature, or refutes an announcement that it made with a
             // previous key.

@@ -350,6 +350,7 @@ impl Node {
             if contacted > 0 && !self.layers.is_empty() {
                 // Only an exchange that begins with a digest includes the layers.
                 match self.next_comparison_peer() {
+                    _ if self.cx.defers_state_exchange() => self.exchange_soon(),
                     Some(id) => self.exchange_state_with(id),
                     None => self.push_pull_with_random_peer(),
                 }

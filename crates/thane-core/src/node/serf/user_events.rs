@@ -341,6 +341,9 @@ impl UserEvents {
 
     /// Looks for missing events.
     pub(crate) fn search_missing(&mut self, cx: &mut Context, may_compare: bool) {
+        if cx.defers_state_exchange() {
+            return schedule_search(cx);
+        }
         let Some(until) = self.missing.until.take() else {
             return;
         };
