@@ -27,6 +27,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use thane::task::boxed;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -196,15 +197,15 @@ where
     );
     let mut tasks = JoinSet::new();
     let (offers_in, offers) = mpsc::channel(OFFERS_MAX);
-    tasks.spawn(joiner::run(config.advertise, offers, join));
-    tasks.spawn(querier::run(
+    tasks.spawn(boxed(joiner::run(config.advertise, offers, join)));
+    tasks.spawn(boxed(querier::run(
         pace,
         config,
         watcher.interfaces(),
         service,
         offers_in,
-    ));
-    tasks.spawn(watcher.run());
+    )));
+    tasks.spawn(boxed(watcher.run()));
     Ok(MdnsHandle { _tasks: tasks })
 }
 

@@ -51,6 +51,7 @@ use names::{Family, Known, Name};
 use scrape::Sources;
 use serde_json::Value;
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::{Measurement, Node};
 use thane_term::hostport;
 use thane_wire::rpc::EventName;
@@ -175,7 +176,7 @@ impl Metrics {
                 queue,
                 dropped: Arc::clone(&dropped),
             });
-            tasks.spawn(sinks::run(kind, address, samples, dropped));
+            tasks.spawn(boxed(sinks::run(kind, address, samples, dropped)));
         }
         let gauge_prefix = if sinks.is_empty() {
             String::new()
@@ -216,7 +217,7 @@ impl Metrics {
             let listener = listen(host, port)
                 .await
                 .map_err(|error| failed(error.to_string()))?;
-            tasks.spawn(http::serve(listener, metrics.clone()));
+            tasks.spawn(boxed(http::serve(listener, metrics.clone())));
         }
         Ok(metrics)
     }
@@ -229,11 +230,11 @@ impl Metrics {
         let mut asked = signal(SignalKind::user_defined1())
             .map_err(|error| anyhow!("SIGUSR1 cannot be caught: {error}"))?;
         let dumping = self.clone();
-        tasks.spawn(async move {
+        tasks.spawn(boxed(async move {
             while asked.recv().await.is_some() {
                 dumping.dump_to_stderr();
             }
-        });
+        }));
         Ok(())
     }
 

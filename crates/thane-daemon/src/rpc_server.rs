@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use thane::task::boxed;
 use thane_http::{AnyListener, AnySocket};
 use thane_term::{hostport, unix_socket};
 use tokio::task::JoinSet;
@@ -131,7 +132,7 @@ impl RpcServer {
                     let serving = serve(stream, peer, Arc::clone(&shared), activity.clone(), seat);
                     // Large tasks fragment glibc's heap. See "Memory" in the documentation of
                     // `thane_order`.
-                    slots.take(clients.spawn(Box::pin(serving)), activity);
+                    slots.take(clients.spawn(boxed(serving)), activity);
                 }
                 Err(reason) => {
                     if notices.is_due(Instant::now()) {

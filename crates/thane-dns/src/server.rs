@@ -19,6 +19,7 @@ use thane::Node;
 use thane::access::{self, Authorizer, Client, Interface};
 use thane::services::Catalog;
 use thane::services::prepared::Origin;
+use thane::task::boxed;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -180,12 +181,12 @@ impl Server {
         if self.recursors.contains(&addr) {
             return Err(StartError::OwnRecursor(addr));
         }
-        self.tasks.spawn(serve_packets(
+        self.tasks.spawn(boxed(serve_packets(
             Arc::new(packets),
             Arc::clone(&self.responder),
-        ));
+        )));
         self.tasks
-            .spawn(serve_streams(streams, Arc::clone(&self.responder)));
+            .spawn(boxed(serve_streams(streams, Arc::clone(&self.responder))));
         Ok(addr)
     }
 
@@ -269,12 +270,12 @@ async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
                     }
                     let socket = Arc::clone(&socket);
                     let responder = Arc::clone(&responder);
-                    tasks.spawn(async move {
+                    tasks.spawn(boxed(async move {
                         let answer = responder
                             .finish(unfinished, Origin::Client(route.client.ip()))
                             .await;
                         send(&socket, &answer, route, &responder.counts).await;
-                    });
+                    }));
                 }
             },
         }
@@ -300,12 +301,12 @@ async fn serve_streams(listener: TcpListener, responder: Arc<Responder>) {
         match listener.accept().await {
             Ok((stream, from)) => {
                 let responder = Arc::clone(&responder);
-                connections.spawn(async move {
+                connections.spawn(boxed(async move {
                     let _permit = permit;
                     if let Err(error) = serve_stream(stream, &origin(from), &responder).await {
                         tracing::debug!(target: "agent.dns", "closed the connection from {from}: {error}");
                     }
-                });
+                }));
             }
             Err(error) => {
                 tracing::debug!(target: "agent.dns", "cannot accept a connection: {error}");

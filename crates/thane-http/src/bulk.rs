@@ -1,6 +1,7 @@
 //! Keeps large responses from delaying the small requests on the same thread.
 
 use thane::Host;
+use thane::task::boxed;
 use tokio::sync::{Mutex, MutexGuard};
 
 /// Maximum size of the data from which a response is built on the server's thread.
@@ -38,9 +39,9 @@ impl Worker {
 pub async fn take_turn() {
     static TURN: Mutex<()> = Mutex::const_new(());
     // A stream whose client stops reading is not polled, so it must not hold the lock itself.
-    _ = tokio::spawn(async {
+    _ = tokio::spawn(boxed(async {
         let _turn = TURN.lock().await;
         tokio::task::yield_now().await;
-    })
+    }))
     .await;
 }

@@ -54,6 +54,7 @@ pub use self::operator::{RaftServer, RaftStatus};
 pub use self::prepared::parse_prepared_query;
 pub use self::snapshot::Snapshot;
 use crate::{Api, KeysFrom};
+use thane::task::boxed;
 
 /// The state that requests share.
 #[derive(Debug)]
@@ -113,7 +114,7 @@ impl Api {
 /// Starts the background task that invalidates sessions, if the API has sessions.
 pub(crate) fn start(api: &Api) {
     if api.settings().keys == KeysFrom::Order {
-        tokio::spawn(consistent::watch_checks(Arc::downgrade(&api.0)));
+        tokio::spawn(boxed(consistent::watch_checks(Arc::downgrade(&api.0))));
     }
 }
 

@@ -43,6 +43,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use thane::access::Client;
 use thane::notice_limit::NoticeLimit;
 use thane::sync::lock;
+use thane::task::boxed;
 use tokio::task::JoinSet;
 
 pub use self::any_socket::{AnyListener, AnySocket};
@@ -162,7 +163,7 @@ pub async fn serve_any(listeners: Vec<(AnyListener, Option<Tls>)>, site: Site, l
         } else if let Some(slot) = slots.take(client, limits.connections_per_address) {
             // Large tasks fragment glibc's heap. See "Memory" in the documentation of
             // `thane_order`.
-            connections.spawn(Box::pin(server.connect(stream, slot)));
+            connections.spawn(boxed(server.connect(stream, slot)));
         } else {
             let text = "This address has too many connections to this agent.";
             server.turn_away(&stream, client, Refusal::ConnectionsPerAddress, text);

@@ -54,6 +54,7 @@ pub(crate) use self::pending::Pending;
 use crate::driver::{self, LayerHandle, Registry, Response};
 use crate::node::{Inner, Node};
 use crate::sync::lock;
+use crate::task::boxed;
 
 /// Maximum number of calls queued for one service. Further callers receive a busy error.
 pub const QUEUE_MAX: usize = 256;
@@ -211,7 +212,7 @@ impl Call {
                 {
                     let commands = node.commands.clone();
                     node.runtime
-                        .spawn(async move { drop(commands.send(command).await) });
+                        .spawn(boxed(async move { drop(commands.send(command).await) }));
                 }
             }
             None => {}

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use crate::Backoff;
 use crate::error::{StartError, file_error};
 use crate::files::{self, Claim};
+use crate::task::boxed;
 
 /// Maximum number of keyrings waiting to be written. The core never has more changes pending.
 const WAITING_MAX: usize = 64;
@@ -72,7 +73,7 @@ impl KeyringWriter {
         Self {
             to_write,
             written,
-            task: tokio::spawn(writer.run(waiting, done)),
+            task: tokio::spawn(boxed(writer.run(waiting, done))),
         }
     }
 

@@ -92,6 +92,8 @@ mod streams;
 #[doc(hidden)]
 pub mod suspension;
 mod system;
+#[doc(hidden)]
+pub mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
 #[cfg(feature = "layers")]

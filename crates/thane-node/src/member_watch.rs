@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use crate::driver::events::{Event, Events};
 use crate::driver::{Command, Search};
 use crate::node::{Inner, Node};
+use crate::task::boxed;
 
 /// Minimum interval between two reads of the member list, so that a burst of changes costs the node
 /// only a few reads.
@@ -57,13 +58,13 @@ impl Node {
             .collect();
         let (list, receiver) = watch::channel(None);
         let node = Arc::downgrade(&self.inner);
-        self.inner.runtime.spawn(async move {
+        self.inner.runtime.spawn(boxed(async move {
             tokio::select! {
                 biased;
                 () = list.closed() => {}
                 _ = follow(node, tags, &list) => {}
             }
-        });
+        }));
         MemberWatch(receiver)
     }
 

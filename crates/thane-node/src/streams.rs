@@ -31,6 +31,7 @@ pub(crate) use self::pump::{Framing, StreamEvent, What};
 use crate::error::describe;
 use crate::secure::{self, DialError, Tls, TlsSocket};
 use crate::sockets::{TcpStream, send_promptly};
+use crate::task::boxed;
 
 /// Maximum number of events queued for the driver across all streams. Their chunks total at most 4
 /// MiB.
@@ -215,7 +216,7 @@ impl Streams {
             flush_max: self.flush_max,
         };
         // Large tasks fragment glibc's heap. See "Memory" in the documentation of `thane_order`.
-        let task = self.tasks.spawn(Box::pin(task(ends)));
+        let task = self.tasks.spawn(boxed(task(ends)));
         let before = self.open.insert(
             stream,
             Handle {

@@ -30,11 +30,8 @@
 //!
 //! # Memory
 //!
-//! Every task that is spawned per request has its future boxed (`spawn(Box::pin(..))`). Tokio
-//! aligns tasks to cache lines, and before version 2.38, glibc cannot reuse a freed aligned block
-//! for another of the same size. A large task then leaves a hole of several kilobytes next to each
-//! small allocation that outlives it, such as a log entry. With a boxed future, the aligned block
-//! is small enough for ordinary allocations to fill the hole.
+//! Every task that is spawned per request has its future boxed, for the reasons that
+//! `thane::task::boxed` gives.
 //!
 //! # Modules
 //!
@@ -82,6 +79,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use thane::Node;
+use thane::task::boxed;
 use thane::topics::authority::{GROUPS_MAX, VOTERS_MAX};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
@@ -226,14 +224,14 @@ impl Settings {
         let disk = disk.map_err(|error| StartError::Disk(error.to_string()))?;
         let (stop, stopping) = oneshot::channel();
         let member = node.clone();
-        node.runtime().spawn(async move {
+        node.runtime().spawn(boxed(async move {
             tokio::select! {
                 biased;
                 _ = stopping => {}
                 _ = member.stopped() => {}
                 () = Box::pin(service::run(member.clone(), &folder, setup, disk, token)) => {}
             }
-        });
+        }));
         Ok(Order {
             stop: Some(stop),
             closed: Some(closed),

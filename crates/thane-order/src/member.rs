@@ -10,6 +10,7 @@ use bytes::Bytes;
 use thane::calls::{Call, CallError, out_of_band_line};
 use thane::consistent::Replica;
 use thane::identity::Role;
+use thane::task::boxed;
 use thane::topics::authority::{Answer, Card, Question, Reply, Request, VoterStatus};
 use thane::topics::cluster_log::{ClusterLog, LogCommand};
 use thane::{CommandError, Error, Host, Node, Status};
@@ -236,7 +237,7 @@ impl Member for Node {
         let mut calls = self.answer_calls(service);
         let node = self.clone();
         let is_for_members = service < crate::network::service(0);
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             while let Some(call) = calls.next().await {
                 if is_for_members
                     && let Some(refused) = refusal(node.held_authority(), &call.by, &call.body)
@@ -267,7 +268,7 @@ impl Member for Node {
                     return;
                 }
             }
-        });
+        }));
         questions
     }
 

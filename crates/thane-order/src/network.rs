@@ -183,9 +183,7 @@ impl<M: Member> VoterConnection<M> {
         let name = self.name.clone();
         let to = self.to;
         let request = VoterRequest::AppendEntries(request);
-        tokio::spawn(Box::pin(async move {
-            network.call(&name, to, &request, REQUEST_TIMEOUT).await
-        }));
+        tokio::spawn(async move { network.call(&name, to, &request, REQUEST_TIMEOUT).await });
     }
 
     /// Sends a request, and waits for its response.

@@ -36,6 +36,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::{Config, Raft, RaftMetrics, SnapshotPolicy};
 use thane::consistent::limits;
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::topics::Sender;
 use thane::{CollectExt, Error};
 use thane_wire::DecodeError;
@@ -252,21 +253,23 @@ impl<M: Member> RaftGroup<M> {
             since,
         });
         raft_group.note_reported(loading.reported);
-        tasks.spawn(Arc::clone(&raft_group).serve_voters());
-        tasks.spawn(Arc::clone(&raft_group).serve_members(loading.calls));
-        tasks.spawn(Arc::clone(&raft_group).order(waiting));
-        tasks.spawn(Arc::clone(&raft_group).order(waiting_renewals));
-        tasks.spawn(Arc::clone(&raft_group).learn_voting_floor());
-        tasks.spawn(Arc::clone(&raft_group).track_leader_disk());
-        tasks.spawn(Arc::clone(&raft_group).run_elections());
-        tasks.spawn(Arc::clone(&raft_group).step_down_if_unreachable());
-        tasks.spawn(Arc::clone(&raft_group).maintain());
-        tasks.spawn(Arc::clone(&raft_group).keep_log_short());
-        tasks.spawn(Arc::clone(&raft_group).maintain_followers());
-        tasks.spawn(Arc::clone(&raft_group).keep_sessions());
-        tasks.spawn(Arc::clone(&raft_group).probe_voters());
+        tasks.spawn(boxed(Arc::clone(&raft_group).serve_voters()));
+        tasks.spawn(boxed(Arc::clone(&raft_group).serve_members(loading.calls)));
+        tasks.spawn(boxed(Arc::clone(&raft_group).order(waiting)));
+        tasks.spawn(boxed(Arc::clone(&raft_group).order(waiting_renewals)));
+        tasks.spawn(boxed(Arc::clone(&raft_group).learn_voting_floor()));
+        tasks.spawn(boxed(Arc::clone(&raft_group).track_leader_disk()));
+        tasks.spawn(boxed(Arc::clone(&raft_group).run_elections()));
+        tasks.spawn(boxed(Arc::clone(&raft_group).step_down_if_unreachable()));
+        tasks.spawn(boxed(Arc::clone(&raft_group).maintain()));
+        tasks.spawn(boxed(Arc::clone(&raft_group).keep_log_short()));
+        tasks.spawn(boxed(Arc::clone(&raft_group).maintain_followers()));
+        tasks.spawn(boxed(Arc::clone(&raft_group).keep_sessions()));
+        tasks.spawn(boxed(Arc::clone(&raft_group).probe_voters()));
         if group == 0 {
-            tasks.spawn(Arc::clone(&raft_group).record_refusals(is_refused(content)));
+            tasks.spawn(boxed(
+                Arc::clone(&raft_group).record_refusals(is_refused(content)),
+            ));
         }
         Ok(raft_group)
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::BasicNode;
+use thane::task::boxed;
 use thane::topics::authority::{
     Answer, GROUPS_MAX, LOST_LOG, Question, Reply, Request, VoterStatus,
 };
@@ -281,10 +282,15 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
     if !(0..setup.groups).all(|group| has_begun(&content, group))
         && setup.voters.contains(&member.name())
     {
-        tasks.spawn(bootstrap(member.clone(), own, setup, raft_groups.clone()));
+        tasks.spawn(boxed(bootstrap(
+            member.clone(),
+            own,
+            setup,
+            raft_groups.clone(),
+        )));
     }
     drop(content);
-    tasks.spawn(Arc::clone(&raft_groups[0]).report_log());
+    tasks.spawn(boxed(Arc::clone(&raft_groups[0]).report_log()));
     let mut failures = JoinSet::new();
     failures.spawn(predecessor::discovered(raft_groups.clone()));
     failures.spawn(Arc::clone(&raft_groups[0]).replaced());
@@ -385,7 +391,7 @@ async fn other_voters<M: Member>(network: &VoterNetwork<M>, setup: &Setup) -> Op
     {
         let network = network.clone();
         let hello = setup.hello(false);
-        calls.spawn(Box::pin(async move {
+        calls.spawn(async move {
             let Ok(VoterResponse::Hello { setup, .. }) =
                 network.call(&name, ANY_DISK, &hello, RPC_TIMEOUT).await
             else {
@@ -397,7 +403,7 @@ async fn other_voters<M: Member>(network: &VoterNetwork<M>, setup: &Setup) -> Op
                     setup.voters.join(",")
                 )
             })
-        }));
+        });
     }
     calls.join_all().await.into_iter().flatten().min()
 }
@@ -537,7 +543,7 @@ async fn explain_and_wait<M: Member>(member: &M, folder: &Path, groups: u32, pro
     for group in 0..groups.max(1) {
         let mut questions = member.serve(thane::topics::authority::service(group));
         let problem = Some(problem.to_owned());
-        answering.spawn(async move {
+        answering.spawn(boxed(async move {
             while let Ok(Some(IncomingCall { body, answer, .. })) =
                 timeout_at(until, questions.recv()).await
             {
@@ -552,7 +558,7 @@ async fn explain_and_wait<M: Member>(member: &M, folder: &Path, groups: u32, pro
                 };
                 answer(reply);
             }
-        });
+        }));
     }
     tokio::time::sleep_until(until).await;
 }

@@ -23,6 +23,7 @@ use std::time::{Duration, SystemTime};
 use thane::kv::WriteError;
 use thane::services::{Check, Health, Record, RecordId, Service, Write};
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::{CollectExt, SortExt};
 use thiserror::Error;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
@@ -266,7 +267,7 @@ impl Registry {
         drop(order);
         shared.expire_overdue().await;
         let external = external::start(node.services().external()).await;
-        let driver = tokio::spawn(driver::run(Arc::clone(&shared), tls)).abort_handle();
+        let driver = tokio::spawn(boxed(driver::run(Arc::clone(&shared), tls))).abort_handle();
         Ok(Self(Arc::new(Running {
             shared,
             driver,

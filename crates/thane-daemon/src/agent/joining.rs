@@ -1,10 +1,12 @@
 //! Joins the agent's seeds, and then hands them to the node, which keeps visiting them.
 
 use std::future::pending;
+use std::mem::replace;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use thane::task::boxed;
 use thane::{Error, Replay, signed_nanoseconds};
 use thane_term::goflags::GoDuration;
 use tokio::sync::Notify;
@@ -85,14 +87,25 @@ async fn join_early(agent: &Agent, settings: &Settings, found: &Notify) {
         Replay::Ignore
     };
     let mut attempts = JoinSet::new();
+    let mut received = 0;
     for _ in 0..EARLY_ATTEMPTS_MAX {
         sleep(EARLY_INTERVAL).await;
         if has_company(agent).await {
             return found.notify_one();
         }
+        // An earlier attempt is making progress. On a slow line, another one would only delay it.
+        let before = replace(
+            &mut received,
+            agent.node.counters().await.stream_bytes_received,
+        );
+        if received > before {
+            continue;
+        }
         let node = agent.node.clone();
         let seeds = settings.retry_join.fixed.clone();
-        attempts.spawn(async move { drop(node.join_with(seeds, replay).await) });
+        attempts.spawn(boxed(
+            async move { drop(node.join_with(seeds, replay).await) },
+        ));
     }
 }
 

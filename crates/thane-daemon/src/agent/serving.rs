@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use thane::kv::WriteError;
+use thane::task::boxed;
 use thane_api::exposure::is_loopback;
 use thane_api::key_space::KeySpace;
 use thane_dns::{ResponseLimits, Zone};
@@ -300,53 +301,13 @@ impl Serving {
         bound: Option<Vec<HttpListener>>,
     ) -> anyhow::Result<Self> {
         let serving = &settings.serving;
-        let mut servers = JoinSet::new();
         let has_cell = agent.node.cells().own().is_some();
         let serves_http = settings.has_services() && (has_cell || serving.serves_http());
         if serves_http {
             // This is the only place that sets the value, so it cannot fail.
             _ = agent.http_kv.set(serving.keys);
         }
-        // Only agents that select a key space or have a data directory (as every voter does) have
-        // anything to report in a survey.
-        if agent.served_space().is_some() || settings.data_dir.is_some() {
-            servers.spawn(doctor::respond_to_surveys(Arc::clone(agent)));
-        }
-        servers.spawn(doctor::warn_of_hidden_keys(
-            Arc::clone(agent),
-            settings.data_dir.clone(),
-        ));
-        if let Some(directory) = &settings.data_dir {
-            servers.spawn(doctor::keep_displaced_keys(
-                Arc::clone(agent),
-                directory.clone(),
-            ));
-        }
-        servers.spawn(doctor::respond_to_examinations(Arc::clone(backend)));
-        if agent.authorizer.is_enforcing() {
-            servers.spawn(doctor::follow_clocks(agent.node.clone()));
-        } else {
-            servers.spawn(doctor::warn_if_open(agent.node.clone()));
-        }
-        if let Some(directory) = settings
-            .data_dir
-            .clone()
-            .filter(|_| agent.node.identities().is_some())
-        {
-            servers.spawn(agent.roster.open(agent.node.clone(), directory));
-        }
-        if let Some(directory) = &settings.data_dir {
-            servers.spawn(super::operator_keys::keep_signers(
-                agent.node.clone(),
-                directory.clone(),
-            ));
-        }
-        if let Some(path) = settings.identity.token_record_file() {
-            servers.spawn(super::operator_keys::keep_token_record(
-                agent.node.clone(),
-                path,
-            ));
-        }
+        let mut servers = start_upkeep(settings, agent, backend);
         if !settings.has_services() {
             return Ok(Self {
                 _servers: servers,
@@ -357,25 +318,25 @@ impl Serving {
         let registry = registry.map_err(|reason| anyhow!("Error restoring services: {reason}"))?;
         register(&registry, settings.definitions.clone()).await?;
         agent.set_registry(registry.clone());
-        servers.spawn(thane_http::answer_members(
+        servers.spawn(boxed(thane_http::answer_members(
             agent.node.clone(),
             registry.clone(),
-        ));
+        )));
         // Consul's API does this itself if it has sessions. Voters must do it in any case, because
         // other agents may not have a full replica.
         if !serves_http || serving.keys != KeysFrom::Order {
             let queries = agent.node.services().prepared_queries();
-            servers.spawn(queries.run_upkeep_with_full_replica());
+            servers.spawn(boxed(queries.run_upkeep_with_full_replica()));
         }
         if settings.data_dir.is_none() {
             let registry = registry.clone();
             let agent = Arc::clone(agent);
-            servers.spawn(async move {
+            servers.spawn(boxed(async move {
                 registry.registered_by_program().await;
                 agent.loses_services.store(true, Ordering::Relaxed);
                 warn!(target: "agent", "services registered by clients will be lost when this agent exits; set \
                      -data-dir to persist them");
-            });
+            }));
         }
         let dns = start_dns(serving, agent).await?;
         if let Some(dns) = &dns {
@@ -427,7 +388,7 @@ impl Serving {
             // This is the only place that sets the value, so it cannot fail.
             _ = agent.http.set(format!("{scheme}://{addr}"));
         }
-        servers.spawn(announce_api(agent.node.clone(), urls));
+        servers.spawn(boxed(announce_api(agent.node.clone(), urls)));
         let mut sockets = Vec::new();
         let mut socket_files = Vec::new();
         for HttpListener {
@@ -441,8 +402,14 @@ impl Serving {
         }
         if let Some(api) = api.filter(|_| !sockets.is_empty()) {
             let site = site(&api, agent, backend, &mut servers);
-            servers.spawn(files.share(agent.node.clone(), site.open_connections()));
-            servers.spawn(thane_http::serve_any(sockets, site, files.http_limits()));
+            servers.spawn(boxed(
+                files.share(agent.node.clone(), site.open_connections()),
+            ));
+            servers.spawn(boxed(thane_http::serve_any(
+                sockets,
+                site,
+                files.http_limits(),
+            )));
         }
         Ok(Self {
             _servers: servers,
@@ -455,10 +422,56 @@ impl Serving {
     }
 }
 
+/// Starts the tasks that an agent needs even without services.
+fn start_upkeep(settings: &Settings, agent: &Arc<Agent>, backend: &Arc<Backend>) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    // Only agents that select a key space or have a data directory (as every voter does) have
+    // anything to report in a survey.
+    if agent.served_space().is_some() || settings.data_dir.is_some() {
+        tasks.spawn(boxed(doctor::respond_to_surveys(Arc::clone(agent))));
+    }
+    tasks.spawn(boxed(doctor::warn_of_hidden_keys(
+        Arc::clone(agent),
+        settings.data_dir.clone(),
+    )));
+    if let Some(directory) = &settings.data_dir {
+        tasks.spawn(boxed(doctor::keep_displaced_keys(
+            Arc::clone(agent),
+            directory.clone(),
+        )));
+    }
+    tasks.spawn(boxed(doctor::respond_to_examinations(Arc::clone(backend))));
+    if agent.authorizer.is_enforcing() {
+        tasks.spawn(boxed(doctor::follow_clocks(agent.node.clone())));
+    } else {
+        tasks.spawn(boxed(doctor::warn_if_open(agent.node.clone())));
+    }
+    if let Some(directory) = settings
+        .data_dir
+        .clone()
+        .filter(|_| agent.node.identities().is_some())
+    {
+        tasks.spawn(boxed(agent.roster.open(agent.node.clone(), directory)));
+    }
+    if let Some(directory) = &settings.data_dir {
+        tasks.spawn(boxed(super::operator_keys::keep_signers(
+            agent.node.clone(),
+            directory.clone(),
+        )));
+    }
+    if let Some(path) = settings.identity.token_record_file() {
+        tasks.spawn(boxed(super::operator_keys::keep_token_record(
+            agent.node.clone(),
+            path,
+        )));
+    }
+    tasks
+}
+
 /// Combines Consul's API, Thane's API and the web UI, and starts the task that feeds the web UI.
 fn site(api: &Api, agent: &Agent, backend: &Arc<Backend>, tasks: &mut JoinSet<()>) -> Site {
     let (source, follows) = AgentSource::new(backend, &agent.node);
-    tasks.spawn(follows);
+    tasks.spawn(boxed(follows));
     let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
     let routes = http::routes(backend).merge(page.routes());
     let site = api.guard(api.router_with(http::openapi::describe).merge(routes));

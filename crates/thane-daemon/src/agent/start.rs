@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use thane::blocking::spawn_blocking;
 use thane::files::Claim;
+use thane::task::boxed;
 use thane::{Events, Key, Node, StartError, Tags};
 use thane_order::Order;
 use thane_storage::DataDir;
@@ -176,10 +177,10 @@ pub(super) async fn start(
     let catalog = agent.node.services().catalog().clone();
     let delivering = deliver_events(events, Arc::clone(&agent.hub), own_name, catalog);
     let machine = agent.node.host().clone();
-    delivery.spawn(async move {
+    delivery.spawn(boxed(async move {
         machine.assign_task();
         delivering.await;
-    });
+    }));
     let rpc_addr = server.local_addr();
     let shown_rpc_addr = shown_rpc_addr(&settings.rpc_addr, &server);
     if let Some(directory) = settings
@@ -196,7 +197,7 @@ pub(super) async fn start(
         }
     }
     let mut clients = JoinSet::new();
-    clients.spawn(server.run(backend, files.for_rpc()));
+    clients.spawn(boxed(server.run(backend, files.for_rpc())));
     console.output(&format!("{} running!", agent_title()));
     banner::show(console, &rows(settings, &agent, shown_rpc_addr));
     notify_service_manager();
@@ -243,7 +244,7 @@ fn start_order(settings: &Settings, node: &Node) -> anyhow::Result<Option<Order>
     }
     if !voters.is_empty() {
         node.expect_voters(voters);
-        tokio::spawn(watch_beginning(node.clone()));
+        tokio::spawn(boxed(watch_beginning(node.clone())));
     }
     let mut order = Order::voters(voters).groups(*groups);
     if let Some(folder) = &settings.data_dir {

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{anyhow, bail};
 use thane::Stopped;
 use thane::blocking::spawn_blocking;
+use thane::task::boxed;
 use thane_api::expiry;
 use thane_api::exposure::{Exposure, Surface};
 use thane_term::exit::Exit;
@@ -138,7 +139,7 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
     // Differs from Serf, which drops the lines logged before the failure.
     let running = started.inspect_err(|_| log.open_gate())?;
     metrics.watch(&running.agent.node, &mut sinks);
-    tokio::spawn(reap_orphans());
+    tokio::spawn(boxed(reap_orphans()));
     let supervisor = Supervisor::new(console, &log, flags, &settings, running);
     Ok(supervisor.run(held).await)
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane::task::boxed;
 use thane::topics::{Delivery, Sender, SequencedBy, StartAt};
 use thane::{CommandError, Node};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -63,9 +64,9 @@ impl Followed {
         });
         for topic in topics {
             if !self.by_topic.contains_key(topic) {
-                let task = self
-                    .tasks
-                    .spawn(follow(topic.clone(), node.clone(), Arc::clone(hub)));
+                let task =
+                    self.tasks
+                        .spawn(boxed(follow(topic.clone(), node.clone(), Arc::clone(hub))));
                 self.by_topic.insert(topic.clone(), task);
             }
         }

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use thane::task::boxed;
 use thane::topics::SequencedBy;
 use thane::{Member, Tags};
 use thane_api::documents::store::shown;
@@ -187,12 +188,12 @@ async fn run_command(
     match place {
         None => group.is_over(),
         Some(place) => {
-            _ = tokio::spawn(outlast(
+            _ = tokio::spawn(boxed(outlast(
                 output,
                 group,
                 limit.map(|limit| start + limit),
                 place,
-            ));
+            )));
         }
     }
     Ok(Some(Ended {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use thane::sync::lock;
+use thane::task::boxed;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{interval_at, sleep};
@@ -140,13 +141,13 @@ impl Lane {
             .filter(|mark| mark.comes_before(&specs))
             .cloned()
             .collect();
-        tasks.spawn(async move {
+        tasks.spawn(boxed(async move {
             for mark in before {
                 mark.over().await;
             }
             runner.run(events).await;
             drop(working);
-        });
+        }));
         let mark = Mark {
             specs: Arc::clone(&specs),
             at_work,

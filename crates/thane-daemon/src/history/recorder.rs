@@ -9,6 +9,7 @@ use thane::consistent::EndedSession;
 use thane::describe::span;
 use thane::services::{self, Catalog, Health, InstanceEvent};
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::{Event, Freshness, Node, Status, failures, milliseconds, suspension};
 use thane_term::local_time::unix_ms;
 use tokio::sync::broadcast::error::RecvError;
@@ -79,7 +80,7 @@ impl Recording {
                 .command_layer(failures::NUMBER, failures::restore(&earlier))
                 .await;
         }
-        Self(tokio::spawn(recorder.run()))
+        Self(tokio::spawn(boxed(recorder.run())))
     }
 
     /// Waits until the stop is on disk.
@@ -347,11 +348,11 @@ impl Recorder {
             .undated_crash
             .take_if(|_| self.first_peer.is_some_and(|at| at < now))
         {
-            tokio::spawn(remote::date_crash(
+            tokio::spawn(boxed(remote::date_crash(
                 self.node.clone(),
                 Arc::clone(&self.journal),
                 last_entry,
-            ));
+            )));
         }
 
         let journal = lock(&self.journal);

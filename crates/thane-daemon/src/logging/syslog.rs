@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use socket2::{Domain, SockAddr, Socket, Type};
 use thane::sync::lock;
+use thane::task::boxed;
 use thane_term::local_time;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -191,7 +192,7 @@ impl SyslogSink {
         }
         if let Some(runtime) = &shared.runtime {
             state.flushing = true;
-            runtime.spawn(flush_until_empty(Arc::clone(shared)));
+            runtime.spawn(boxed(flush_until_empty(Arc::clone(shared))));
         }
     }
 }

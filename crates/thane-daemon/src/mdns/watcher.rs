@@ -1,6 +1,7 @@
 //! Listens for queries on interfaces as they come and go, since many machines start the agent
 //! before the network.
 
+use thane::task::boxed;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -109,7 +110,7 @@ impl Watcher {
         if let Some(identity) = &self.identity {
             for socket in listeners {
                 self.responders
-                    .spawn(responder::run(socket, identity.clone()));
+                    .spawn(boxed(responder::run(socket, identity.clone())));
             }
         }
     }

@@ -15,6 +15,7 @@ use axum::routing::get;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use thane::task::boxed;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -69,7 +70,7 @@ pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
                 let activity = Activity::default();
                 limiter.make_room_at_any_price();
                 let asked = activity.clone();
-                let client = clients.spawn(Box::pin(async move {
+                let client = clients.spawn(boxed(async move {
                     if let Ok(Err(error)) = timeout(REQUEST_TIMEOUT, respond(stream, page, asked)).await {
                         debug!(target: "agent", "A request for metrics from {from} failed: {error}");
                     }

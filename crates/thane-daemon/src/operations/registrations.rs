@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use thane::Error;
 use thane::access::{Need, Principal};
+use thane::task::boxed;
 use thane_services::definition::{ServiceSpec, request};
 use thane_services::{Attachment, Claim, Owner};
 
@@ -102,7 +103,7 @@ impl Drop for Lifeline {
         let has_access = current.refresh().is_ok() && current.has_same_rules(&self.principal);
         let stopping = tokio::task::unconstrained(self.agent.stopping());
         if has_access && stopping.now_or_never().is_none() {
-            tokio::spawn(attachment.closed());
+            tokio::spawn(boxed(attachment.closed()));
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 use thane::kv::Status;
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::{CollectExt, Freshness};
 use thane_api::doctor::FindingEntry;
 use thane_api::quorum::Outlook;
@@ -274,7 +275,7 @@ impl Page {
         let receiver = latest.subscribe();
         if !std::mem::replace(&mut *is_running, true) {
             latest.send_replace(None);
-            tokio::spawn(self.clone().keep_summaries());
+            tokio::spawn(boxed(self.clone().keep_summaries()));
         }
         receiver
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thane::access::{Client, Interface, Origin, Principal};
 use thane::steps::measure;
+use thane::task::boxed;
 use thane::topics::{IfOvertaken, Ticket};
 use thane::{Error, ErrorCode, MemberFilter};
 use thane_http::admission::{Class, Intake};
@@ -520,12 +521,12 @@ impl Session {
         let source = self.next_source();
         let forward = queries::forward(replies, seq, source, Arc::clone(&self.outbox));
         let watchdog = watchdog(principal, Arc::clone(&self.outbox));
-        self.queries.spawn(async move {
+        self.queries.spawn(boxed(async move {
             tokio::select! {
                 () = forward => {}
                 () = watchdog => {}
             }
-        });
+        }));
         Ok(())
     }
 
@@ -598,7 +599,7 @@ impl Session {
         self.watchdogs
             .entry(seq)
             .or_default()
-            .spawn(watchdog(principal, Arc::clone(&self.outbox)));
+            .spawn(boxed(watchdog(principal, Arc::clone(&self.outbox))));
     }
 
     /// Stops the stream or monitor with this sequence number, if there is one.

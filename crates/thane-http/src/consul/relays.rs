@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use thane::kv::LOADING_WAIT_MAX;
 use thane::services::{Catalog, Subject};
 use thane::sync::lock;
+use thane::task::boxed;
 use tokio::sync::watch;
 
 use super::blocking::Changes;
@@ -44,10 +45,12 @@ impl Relays {
         let (queries, changes) = watch::channel(0);
         relays.insert(subjects.to_vec(), queries.clone());
         drop(relays);
-        tokio::spawn(
-            self.clone()
-                .relay(catalog.clone(), subjects.to_vec(), sources, queries),
-        );
+        tokio::spawn(boxed(self.clone().relay(
+            catalog.clone(),
+            subjects.to_vec(),
+            sources,
+            queries,
+        )));
         changes
     }
 

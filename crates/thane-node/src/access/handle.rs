@@ -20,6 +20,7 @@ use crate::kv::wait_for_disk;
 use crate::loading::{self, LOADING_WAIT_MAX};
 use crate::node::{Inner, Node};
 use crate::sync::{lock, read_lock, write_lock};
+use crate::task::boxed;
 use crate::{Error, Freshness};
 
 /// The state that a node's handles share to access its operator records.
@@ -84,7 +85,7 @@ impl LayerHandle for Replica {
             Ok(Notification::Disk(progress)) => _ = self.persisted.send_replace(progress),
             Ok(Notification::Reconcile { lot }) => {
                 if let Some(access) = Access::upgrade(node) {
-                    tokio::spawn(async move { access.reconcile_with_fleet(lot).await });
+                    tokio::spawn(boxed(async move { access.reconcile_with_fleet(lot).await }));
                 }
             }
             Err(error) => {

@@ -15,6 +15,7 @@ use crate::error::StartError;
 use crate::node::Node;
 use crate::recorded_node::RecordedNode;
 use crate::recorder::Opened;
+use crate::task::boxed;
 
 #[derive(Debug, Default)]
 pub(super) struct BuiltIn;
@@ -51,6 +52,6 @@ pub(super) fn start(
 ) -> Result<(Node, Events), StartError> {
     let registry = Registry::new(core.host.clone(), AdmissionState::default());
     let (inner, events, driver) = driver::prepare(core, transport, None, files, None, registry)?;
-    tokio::spawn(driver);
+    tokio::spawn(boxed(driver));
     Ok((Node { inner }, events))
 }

@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use super::{BODY_BYTES_MAX, Call, CallError, DISABLED, NAMED_SERVICE, PendingCalls, QUEUE_MAX};
 use crate::member_watch::NOT_JOINED;
 use crate::node::Node;
+use crate::task::boxed;
 
 /// A handler is canceled this long after its caller has timed out, so that the caller always sees a
 /// timeout.
@@ -179,7 +180,7 @@ impl Node {
                 let _context = timers.enter();
                 tokio::time::sleep(timeout)
             };
-            runtime.spawn(Box::pin(async move {
+            runtime.spawn(boxed(async move {
                 let _permit = permit;
                 let mut running = Running(Some(call));
                 tokio::select! {

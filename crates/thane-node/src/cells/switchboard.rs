@@ -19,6 +19,7 @@ use super::{Cells, FleetError, events, keys, members, service};
 use crate::driver::{LayerHandle, Registry};
 use crate::node::{Inner, Node};
 use crate::sync::lock;
+use crate::task::boxed;
 
 /// Maximum number of response bytes passed to the core at a time. The core copies them between two
 /// probes.
@@ -184,7 +185,7 @@ impl LayerHandle for Switchboard {
             ) => {
                 let drained = Arc::new(Notify::new());
                 let signal = Arc::clone(&drained);
-                let task = tokio::spawn(Box::pin(async move {
+                let task = tokio::spawn(boxed(async move {
                     let answer = match execute(&node, service, body, role).await {
                         Ok(parts) => send_parts(&node, stream, parts, &signal).await,
                         Err(error) => Err(error),

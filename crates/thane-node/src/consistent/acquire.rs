@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::task::boxed;
 use bytes::Bytes;
 use thane_core::consistent::{Command, Holder, Part, SessionId, Step, Why};
 use thane_core::{Error, ErrorCode, ErrorKind};
@@ -218,7 +219,7 @@ impl Drop for Attempt<'_> {
         let kv = self.kv.clone().with_ticket(None);
         let key = Arc::clone(self.contender.entry());
         let joined = self.contender.joined();
-        self.kv.node().inner.runtime.spawn(async move {
+        self.kv.node().inner.runtime.spawn(boxed(async move {
             tokio::time::sleep(delay).await;
             // An entry that has changed belongs to a later request of the same session. A write
             // that is still in flight is ordered before this deletion.
@@ -234,6 +235,6 @@ impl Drop for Attempt<'_> {
                     }])
                     .await;
             }
-        });
+        }));
     }
 }

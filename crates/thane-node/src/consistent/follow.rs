@@ -18,6 +18,7 @@ use crate::driver::Registry;
 use crate::driver::events::Marks;
 use crate::node::{Inner, Node};
 use crate::sync::{read_lock, write_lock};
+use crate::task::boxed;
 use crate::topics::authority::service;
 
 /// Longer than any of the view's timeouts, because the view cancels its own calls.
@@ -212,10 +213,10 @@ impl Node {
             let replica = view.clone();
             self.track_highest_revision(move || replica.highest_revision());
             let link = NodeLink(Arc::downgrade(&self.inner), self.inner.hub.marks());
-            self.inner.runtime.spawn(view.clone().run(link));
+            self.inner.runtime.spawn(boxed(view.clone().run(link)));
             self.inner
                 .runtime
-                .spawn(self.clone().adapt_to_profile(view.clone()));
+                .spawn(boxed(self.clone().adapt_to_profile(view.clone())));
             self.feature::<Replicas>().has_view.send_replace(true);
             view
         })

@@ -13,6 +13,7 @@ use super::partial::Hold;
 use super::{ConsistentError, ConsistentKv, SessionState};
 use crate::node::Node;
 use crate::suspension;
+use crate::task::boxed;
 
 /// Number of renewals per lease.
 const RENEWALS: u32 = 3;
@@ -53,7 +54,12 @@ impl Lease {
         let session = kv.open_session(session).await?;
         let (report_state, state) = watch::channel(None);
         let renewals = Box::pin(renew(kv.clone(), session, duration, report, report_state));
-        let renewing = kv.node().inner.runtime.spawn(renewals).abort_handle();
+        let renewing = kv
+            .node()
+            .inner
+            .runtime
+            .spawn(boxed(renewals))
+            .abort_handle();
         Ok(Self {
             kv: kv.clone(),
             session,
@@ -141,7 +147,7 @@ impl Drop for Lease {
                 .node()
                 .inner
                 .runtime
-                .spawn(Box::pin(end_abandoned(self.kv.clone(), self.session)));
+                .spawn(boxed(end_abandoned(self.kv.clone(), self.session)));
         }
     }
 }

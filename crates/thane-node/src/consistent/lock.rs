@@ -13,6 +13,7 @@ use super::contender::OVERTIME;
 use super::kv::key;
 use super::lease::Lease;
 use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Scope, Usage, lock_parts, waiters};
+use crate::task::boxed;
 use crate::{Error, Freshness, Node};
 
 /// Minimum time allowed for loading the replica, so that a node's first attempt can succeed even if
@@ -193,7 +194,7 @@ pub(super) async fn acquire(
     let loss = lease.loss(Arc::clone(key), holder.fence);
     let revocation = revocation(kv.clone(), Arc::clone(key), holder);
     let stopped = kv.node().watch_stopped();
-    kv.node().inner.runtime.spawn(async move {
+    kv.node().inner.runtime.spawn(boxed(async move {
         tokio::select! {
             biased;
             _ = stopped => {}
@@ -202,7 +203,7 @@ pub(super) async fn acquire(
             () = revocation => {}
         }
         drop(guard);
-    });
+    }));
     Ok(Lock {
         lease,
         fence: holder.fence,

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::task::boxed;
 use bytes::Bytes;
 use thane_core::CommandError;
 use tokio::sync::mpsc;
@@ -58,7 +59,7 @@ impl Topic {
         let (sender, batches) = mpsc::channel(1);
         self.node
             .runtime()
-            .spawn(Box::pin(read_ahead(messages, from, sender)));
+            .spawn(boxed(read_ahead(messages, from, sender)));
         batches
     }
 }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Notifications, Published, RETRY, Shared, Topic};
 use crate::sync::lock;
+use crate::task::boxed;
 
 /// A batch takes no further publishes once it has this size.
 const BATCH_BYTES: usize = 256 << 10;
@@ -66,7 +67,7 @@ impl Topic {
                 topic: self.clone(),
                 is_done: false,
             };
-            self.node.runtime().spawn(Box::pin(drainer.run()));
+            self.node.runtime().spawn(boxed(drainer.run()));
         }
         result.await.unwrap_or(Err(CommandError::Stopped))
     }

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::authority::{Answer, Question, VoterStatus, service};
 use crate::node::{Inner, Node};
+use crate::task::boxed;
 
 /// How long a voter has to respond. This outlasts an election, and a check that fails is repeated
 /// when the two sides next meet.
@@ -22,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Runs a check in the background. The core limits how many are in progress.
 pub(super) fn start(check: &Bytes, node: &Weak<Inner>) {
     if let (Ok(check), Some(inner)) = (wire::decode(check), node.upgrade()) {
-        tokio::spawn(Box::pin(run(Node { inner }, check)));
+        tokio::spawn(boxed(run(Node { inner }, check)));
     }
 }
 

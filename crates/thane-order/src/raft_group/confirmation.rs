@@ -127,7 +127,7 @@ impl<M: Member> RaftGroup<M> {
     pub(super) fn confirm_soon(self: &Arc<Self>) {
         if self.confirmations.last_round.try_lock().is_ok() {
             let raft_group = Arc::clone(self);
-            tokio::spawn(Box::pin(async move { raft_group.confirm().await }));
+            tokio::spawn(async move { raft_group.confirm().await });
         }
     }
 

@@ -8,6 +8,7 @@ use thane::Error;
 use thane::consistent::limits::{CAPACITY_MAX, CAPACITY_MIN, DEFAULT_CAPACITY};
 use thane::consistent::{Command, ConsistentStore};
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::topics::authority::Answer;
 use tokio::time::Instant;
 
@@ -90,7 +91,7 @@ impl<M: Member> RaftGroup<M> {
             return Some(Answer::Refused(problem.clone()));
         }
         let raft_group = Arc::clone(self);
-        tokio::spawn(async move { raft_group.begin_epoch(term).await });
+        tokio::spawn(boxed(async move { raft_group.begin_epoch(term).await }));
         Some(Answer::Led(None))
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use openraft::raft::{VoteRequest, VoteResponse};
 use thane::Error;
+use thane::task::boxed;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -47,7 +48,7 @@ impl<M: Member> RaftGroup<M> {
                 if handover.is_empty()
                     && let Some(name) = self.faster_follower(&metrics)
                 {
-                    handover.spawn(Arc::clone(&self).hand_over_to_faster(name));
+                    handover.spawn(boxed(Arc::clone(&self).hand_over_to_faster(name)));
                 }
                 continue;
             }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use thane::CollectExt;
 use thane::consistent::has_waiters;
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::topics::Sender;
 use thane::topics::authority::Answer;
 use thane::topics::batching::Batching;
@@ -204,7 +205,7 @@ impl<M: Member> RaftGroup<M> {
                     Instant::now(),
                 );
             } else {
-                tokio::spawn(write);
+                tokio::spawn(boxed(write));
                 batching.responded(0, 0, Instant::now());
             }
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use thane::ErrorKind;
 use thane::consistent::Command;
 use thane::identity::Role;
+use thane::task::boxed;
 use thane::topics::authority::{Answer, Hints, KEYS_TOPIC, Question, relay, relayed, service};
 use thane_wire::wire;
 use tokio::sync::mpsc;
@@ -116,7 +117,9 @@ impl<M: Member> RaftGroup<M> {
                 Ok(request) => request,
                 Err(error) => {
                     match wire::decode(&body) {
-                        Ok(step) => _ = tasks.spawn(Arc::clone(&self).serve_restore(step, answer)),
+                        Ok(step) => {
+                            tasks.spawn(boxed(Arc::clone(&self).serve_restore(step, answer)));
+                        }
                         Err(_) => answer(Answer::Refused(error.to_string()).encode()),
                     }
                     continue;
@@ -143,7 +146,7 @@ impl<M: Member> RaftGroup<M> {
                 .relay_target(&question, &hints)
                 .filter(|_| original.is_none())
             {
-                tasks.spawn(Box::pin(Arc::clone(&self).relay(
+                tasks.spawn(boxed(Arc::clone(&self).relay(
                     leader,
                     body,
                     self.in_doubt_if_dropped(answer),
@@ -186,14 +189,12 @@ impl<M: Member> RaftGroup<M> {
                             wants_report: hints.sessions == sessions,
                             sessions,
                         };
-                        tasks.spawn(Box::pin(
-                            Arc::clone(&self).renew(proposal, renewals, answer),
-                        ));
+                        tasks.spawn(boxed(Arc::clone(&self).renew(proposal, renewals, answer)));
                     } else if proposal
                         .commands()
                         .any(|command| Command::needs_admission(command))
                     {
-                        tasks.spawn(Box::pin(Arc::clone(&self).offer_large(proposal, answer)));
+                        tasks.spawn(boxed(Arc::clone(&self).offer_large(proposal, answer)));
                     } else {
                         self.offer(proposal, IsFor::Keys, answer);
                     }
@@ -206,7 +207,7 @@ impl<M: Member> RaftGroup<M> {
                         answer
                     };
                     let raft_group = Arc::clone(&self);
-                    tasks.spawn(Box::pin(async move {
+                    tasks.spawn(boxed(async move {
                         answer(
                             raft_group
                                 .respond(by, question, &hints)

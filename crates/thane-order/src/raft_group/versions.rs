@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use thane::consistent::Command;
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::topics::authority::Answer;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -61,7 +62,7 @@ impl<M: Member> RaftGroup<M> {
             is_due
         };
         if is_due {
-            tokio::spawn(Box::pin(Arc::clone(self).check_unlogged_renewals()));
+            tokio::spawn(boxed(Arc::clone(self).check_unlogged_renewals()));
         }
         let mut result = is_supported.subscribe();
         let checked = timeout(FIRST_CHECK_WAIT, result.wait_for(Option::is_some)).await;

@@ -15,6 +15,7 @@ use thane::access::Principal;
 use thane::blocking::spawn_blocking;
 use thane::consistent::{Part, Scope, Usage};
 use thane::kv::{Entry, Kv, KvEvent, Watch};
+use thane::task::boxed;
 use thane::{CollectExt, Node};
 use thane_api::documents::store::value;
 use thane_api::key_space::KeySpace;
@@ -148,14 +149,14 @@ impl Watched {
         if self.is_consistent(pattern) {
             self.by_pattern.insert(
                 pattern.to_owned(),
-                (self.tasks.spawn(follower.run_consistent()), record),
+                (self.tasks.spawn(boxed(follower.run_consistent())), record),
             );
             return;
         }
         // Subscribe before the task runs, so that no change is missed.
         match follower.kv.watch_changes(follower.prefix()) {
             Ok(changes) => {
-                let task = self.tasks.spawn(follower.run(changes));
+                let task = self.tasks.spawn(boxed(follower.run(changes)));
                 self.by_pattern.insert(pattern.to_owned(), (task, record));
             }
             Err(refused) => {

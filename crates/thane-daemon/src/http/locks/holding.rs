@@ -7,6 +7,7 @@ use axum::response::sse::Event;
 use serde_json::json;
 use thane::access::Principal;
 use thane::consistent::Lock;
+use thane::task::boxed;
 use thane_http::Silence;
 use tokio::time::sleep;
 
@@ -35,10 +36,10 @@ impl Holding {
     fn release_later(&mut self) {
         let lock = self.lock.take();
         let delay = self.lease / 3;
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             sleep(delay).await;
             drop(lock);
-        });
+        }));
     }
 }
 

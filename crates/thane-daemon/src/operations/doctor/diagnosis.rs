@@ -11,6 +11,7 @@ use thane::cells::CallError;
 use thane::kv::SET_ASIDE_PREFIX;
 use thane::services::{Health, Instance};
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::topics::{MemberKey, Trust};
 use thane::{AnswerWay, CollectExt, KeyReport, Node, State};
 use thane_api::doctor::diagnosis::{
@@ -254,10 +255,10 @@ impl Diagnostics {
         known.asked = Some(Instant::now());
         let node = node.clone();
         let known = Arc::clone(&self.keys);
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let report = list_keys(&node).await;
             lock(&known).report = Some(report);
-        });
+        }));
     }
 
     fn known_keys(&self) -> MutexGuard<'_, KnownKeys> {

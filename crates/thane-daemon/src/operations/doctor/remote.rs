@@ -7,6 +7,7 @@ use std::time::Duration;
 use thane::Error;
 use thane::access::{Kind, Level};
 use thane::calls::{CallError, DIAGNOSIS_SERVICE};
+use thane::task::boxed;
 use thane_api::doctor::Severity;
 use thane_wire::rpc::{ExamineMember, MemberFindings};
 use thane_wire::wire;
@@ -71,10 +72,10 @@ pub(crate) async fn respond_to_examinations(backend: Arc<Backend>) {
     {
         return;
     }
-    tokio::spawn(history::remote::serve(
+    tokio::spawn(boxed(history::remote::serve(
         node.clone(),
         Arc::clone(&backend.agent.journal),
-    ));
+    )));
     let mut calls = node.answer_calls(DIAGNOSIS_SERVICE);
     while let Some(call) = calls.next().await {
         if let Ok(width) = wire::decode(&call.body) {

@@ -16,6 +16,7 @@ use thane::access::Enforcement;
 use thane::calls::{CallError, SURVEY_SERVICE};
 use thane::identity::{Identities, IdentityReport, PublicKey, Standing};
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::{CollectExt, Freshness, Node, State, Status};
 use thane_api::key_space::KeySpace;
 use thane_order::has_obsolete_log;
@@ -137,10 +138,10 @@ impl Surveys {
             *started = Some(Instant::now());
             let node = node.clone();
             let surveys = self.clone();
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 let survey = Survey::take(&node).await;
                 surveys.lock().1 = survey;
-            });
+            }));
         }
         survey.clone()
     }

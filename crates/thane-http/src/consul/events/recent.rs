@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use thane::sync::lock;
+use thane::task::boxed;
 use thane::{Event, UserEvent};
 use tokio::sync::watch;
 
@@ -122,7 +123,7 @@ impl Recent {
         let name = node.name().to_owned();
         let catalog = node.services().catalog().clone();
         let shared = Arc::downgrade(&recent.0);
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             while let Some(event) = events.next().await {
                 let Some(shared) = shared.upgrade() else {
                     return;
@@ -133,7 +134,7 @@ impl Recent {
                     Self(shared).add(&event);
                 }
             }
-        });
+        }));
         recent
     }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use thane::kv::{Kv, KvEvent, Watch};
 use thane::sync::lock;
+use thane::task::boxed;
 use tokio::sync::watch;
 
 use super::flags;
@@ -31,7 +32,7 @@ impl Waiting {
         let mut places = lock(&self.0);
         if !places.is_followed {
             let changes = store.watch("").map_err(ApiError::internal)?;
-            tokio::spawn(follow(Arc::downgrade(self), changes));
+            tokio::spawn(boxed(follow(Arc::downgrade(self), changes)));
             places.is_followed = true;
         }
         let version = places.changes;

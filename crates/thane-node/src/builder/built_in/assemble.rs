@@ -13,6 +13,7 @@ use crate::error::StartError;
 use crate::layer::Record;
 use crate::node::Node;
 use crate::storage::{Changes, Storage};
+use crate::task::boxed;
 use crate::{access, calls, cells, consistent, kv, services, topics};
 
 pub(in crate::builder) fn start(
@@ -50,12 +51,14 @@ pub(in crate::builder) fn start(
         // A node without seeds counts as loaded from the start, so put the restored records in the
         // catalog now.
         catalog.refresh();
-        tokio::spawn(catalog.follow_and_test(Arc::downgrade(&node.inner), tests_ports));
+        tokio::spawn(boxed(
+            catalog.follow_and_test(Arc::downgrade(&node.inner), tests_ports),
+        ));
     }
     if let Some(access) = node.access() {
         access.serve_fleet();
     }
-    tokio::spawn(driver);
+    tokio::spawn(boxed(driver));
     Ok((node, events))
 }
 

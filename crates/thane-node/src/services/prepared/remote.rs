@@ -19,6 +19,7 @@ use crate::access::{Authorizer, Client, Interface, Origin};
 use crate::cells::{CUT_OFF, CallError, Cells, FleetError, is_cut_off, service};
 use crate::node::Node;
 use crate::services::{Instance, NodeRecord, Record, catalog};
+use crate::task::boxed;
 
 /// The age at which the ranking of cells is measured again. Queries use the previous ranking
 /// meanwhile.
@@ -296,10 +297,10 @@ impl PreparedQueries {
         if measured.refresh_at <= Instant::now() {
             measured.refresh_at = Instant::now() + RANKING_AGE;
             let queries = self.clone();
-            self.node.inner.runtime.spawn(async move {
+            self.node.inner.runtime.spawn(boxed(async move {
                 let measured = queries.measure(MEASUREMENT_BACKGROUND).await;
                 *queries.shared().ranking.0.lock().await = Some(measured);
-            });
+            }));
         }
         ranking.insert(measured).cells.clone()
     }

@@ -15,6 +15,7 @@ use super::routing::route_all;
 use super::{Orderer, Patience, SWEEP_INTERVAL, WAITING_MAX, Waiting};
 use crate::node::{Inner, Node};
 use crate::sync::lock;
+use crate::task::boxed;
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -78,7 +79,10 @@ impl Node {
             .filter(is_driven)
             .unwrap_or_else(|| own.clone());
         let node = Arc::downgrade(&self.inner);
-        runtime.spawn(route_all(Weak::clone(&node), Departures::new(node, rung)));
+        runtime.spawn(boxed(route_all(
+            Weak::clone(&node),
+            Departures::new(node, rung),
+        )));
         doorbell
     }
 }

@@ -18,6 +18,7 @@ use super::exchange::Callers;
 use super::proposer::{Proposal, Proposer, Renewal};
 use crate::calls::CallError;
 use crate::node::{Inner, Node};
+use crate::task::boxed;
 use crate::topics::Sender;
 use crate::topics::authority::{Item, KEYS_TOPIC, SessionReport};
 
@@ -38,7 +39,7 @@ impl Node {
             let (queue, waiting) = mpsc::channel(SESSIONS_MAX);
             self.inner
                 .runtime
-                .spawn(renew_all(Arc::downgrade(&self.inner), waiting));
+                .spawn(boxed(renew_all(Arc::downgrade(&self.inner), waiting)));
             queue
         });
         let (caller, outcome) = oneshot::channel();

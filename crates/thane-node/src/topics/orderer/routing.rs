@@ -17,6 +17,7 @@ use super::proposer::{OUTAGE_TIMEOUT, Proposal, RETRY_DELAY};
 use super::queue::Departures;
 use super::{WAITING_MAX, Waiting};
 use crate::node::{Inner, Node};
+use crate::task::boxed;
 use crate::topics::authority::{Card, Item, KEYS_TOPIC, Reply, Request, Route};
 use crate::topics::{Notifications, Sender, unexpected};
 
@@ -186,7 +187,7 @@ pub(super) async fn route_all(node: Weak<Inner>, mut line: Departures) {
                     };
                     let queue = groups.entry(group).or_insert_with(|| {
                         let (queue, waiting) = mpsc::channel(WAITING_MAX);
-                        tokio::spawn(order_all(Weak::clone(&node), group, waiting));
+                        tokio::spawn(boxed(order_all(Weak::clone(&node), group, waiting)));
                         queue
                     });
                     // The task exits only when the node stops.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use thane::Node;
 use thane::calls::BOUND_SESSION_SERVICE;
 use thane::consistent::{ConsistentError, ConsistentKv, Part, Session, SessionId, Usage, Why};
+use thane::task::boxed;
 use thane_services::FailureMark;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -55,7 +56,7 @@ pub(super) fn tell_member(node: &Node, session: &Session) {
     }
     let node = node.clone();
     let member = session.member.clone();
-    tokio::spawn(Box::pin(async move {
+    tokio::spawn(boxed(async move {
         // An earlier release has a full replica, and any other scans again later.
         _ = node
             .call(&member, BOUND_SESSION_SERVICE, Bytes::new(), TELL_TIMEOUT)
@@ -73,12 +74,12 @@ pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
     // Dropping this stops the task.
     let mut upkeep = JoinSet::new();
     let queries = first.node().services().prepared_queries();
-    upkeep.spawn(queries.run_upkeep_with_full_replica());
+    upkeep.spawn(boxed(queries.run_upkeep_with_full_replica()));
     drop(first);
 
     let mut scanned = FailureMark::default();
     let mut lookup_due = Instant::now();
-    let mut interval = LOOKUP_INTERVAL;
+    let mut interval = Duration::ZERO;
     while let Some(node) = api.upgrade().map(|api| api.node.clone()) {
         let mark = *failures.borrow_and_update();
         let replica = node.consistent_kv_if_there();
@@ -87,14 +88,11 @@ pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
             // After an error, the next scan covers these failures too. A check may recover while the
             // voters are unavailable.
             if Box::pin(scan(&api, &node, replica, scanned)).await.is_ok() {
-                if asks_voters && (mark != scanned || has_checks(&api)) {
-                    interval = LOOKUP_INTERVAL;
+                if asks_voters {
+                    interval = next_interval(interval, mark != scanned || has_checks(&api));
+                    lookup_due = Instant::now() + interval;
                 }
                 scanned = mark;
-                if asks_voters {
-                    lookup_due = Instant::now() + interval;
-                    interval = (2 * interval).min(LOOKUP_INTERVAL_MAX);
-                }
             } else {
                 sleep(SCAN_INTERVAL).await;
             }
@@ -112,6 +110,16 @@ pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
             }
             () = sleep(SCAN_INTERVAL) => {}
         }
+    }
+}
+
+/// Returns the time until the next lookup. `uses_checks` is whether the agent has checks, or has just
+/// removed its last one.
+fn next_interval(last: Duration, uses_checks: bool) -> Duration {
+    if uses_checks {
+        LOOKUP_INTERVAL
+    } else {
+        (2 * last).clamp(LOOKUP_INTERVAL, LOOKUP_INTERVAL_MAX)
     }
 }
 
@@ -170,5 +178,22 @@ async fn end(kv: &ConsistentKv, id: SessionId, check: &str) -> Result<(), Consis
         }
         Err(error) if matches!(error.refusal(), Some(Why::NoSession(_))) => Ok(()),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::successors;
+
+    use super::*;
+
+    #[test]
+    fn lookups_become_rare_only_while_the_agent_has_no_checks() {
+        let without_checks = |last: &Duration| Some(next_interval(*last, false));
+        let intervals = successors(Some(Duration::ZERO), without_checks).skip(1);
+        let minutes: Vec<_> = intervals.map(|it| it.as_secs() / 60).take(10).collect();
+        assert_eq!(minutes, [10, 20, 40, 80, 160, 320, 640, 1280, 1440, 1440]);
+
+        assert_eq!(next_interval(LOOKUP_INTERVAL_MAX, true), LOOKUP_INTERVAL);
     }
 }
