@@ -291,6 +291,8 @@ Usage: cargo xtask TASK [OPTIONS]
              --bless             record the measured values
              --jobs N            number of parts that run concurrently (one per core)
 
+  simulate guarantees
+           Checks what works during a partition or an outage. `simulate guarantee NAME` repeats one check, and writes the agents' log.
   simulate measure PART
            Measures one part, and writes the agents' log to target/simulate.
              --seed N            use another seed, to see how much a value varies (0)

@@ -62,8 +62,9 @@ const PACKAGES: &str = "packages";
 const CHAOS: &str = "chaos order";
 /// The arguments of each run of `xtask-simulate`, by name. They use the debug build, which is five
 /// times slower, so they are short.
-const SIMULATIONS: [(&str, &str); 3] = [
+const SIMULATIONS: [(&str, &str); 4] = [
     ("simulate sweep", "sweep --from 2 --seeds 1 --twice"),
+    ("simulate guarantees", "guarantees --jobs 1"),
     ("simulate lines", "sweep --lines --seeds 1"),
     (
         "simulate budgets",

@@ -1,8 +1,9 @@
 //! `cargo xtask simulate`: real agents from `thane init`, in one process and in virtual time.
 //!
 //! A [`world`] is a thread with a paused clock, seeded randomness and a test network. A [`cluster`]
-//! starts agents in it. The [`sweep`] checks their guarantees under faults, and the [`budgets`]
-//! measure their costs. Each world runs in a [`child`] process.
+//! starts agents in it. The [`sweep`] checks their safety under random faults, the
+//! [`guarantees`] check what works during an outage, and the [`budgets`] measure their costs.
+//! Each world runs in a [`child`] process.
 
 #![allow(
     clippy::print_stdout,
@@ -12,6 +13,7 @@
 mod budgets;
 mod child;
 mod cluster;
+mod guarantees;
 mod log;
 mod shops;
 mod sweep;
@@ -31,9 +33,11 @@ fn run(mut arguments: Arguments) -> Result<Outcome> {
         "seed" => sweep::run_one(arguments),
         "budgets" => budgets::run(arguments),
         budgets::MEASURE => budgets::measure(arguments),
+        "guarantees" => guarantees::run(arguments),
+        guarantees::CHECK => guarantees::run_one(arguments),
         unknown => bail!(
-            "unknown simulation `{unknown}`; the choices are sweep, seed N, budgets and measure PART, \
-             and `cargo xtask help` has their options"
+            "unknown simulation `{unknown}`; the choices are sweep, seed N, budgets, measure PART, \
+             guarantees and guarantee NAME, and `cargo xtask help` has their options"
         ),
     }
 }

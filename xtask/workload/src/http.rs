@@ -32,6 +32,8 @@ pub struct Response {
     pub status: StatusCode,
     /// The value of `X-Consul-Index`, or 0.
     pub index: u64,
+    /// Whether it has the header `X-Thane-Stale-Ms`.
+    pub is_stale: bool,
     pub body: Bytes,
 }
 
@@ -88,6 +90,7 @@ impl Http {
         Ok(Response {
             status,
             index,
+            is_stale: response.headers().contains_key("x-thane-stale-ms"),
             body: response.into_body().collect().await?.to_bytes(),
         })
     }
