@@ -155,17 +155,18 @@ async fn partition(world: World) -> Result<()> {
         host.must(Method::PUT, "agent/service/register", &service)
             .await?;
     }
+    voter.must(Method::PUT, "thane/kv/color", "blue").await?;
     shop.expect("kv/ready?raw", "1").await?;
     sleep(30 * SECOND).await;
 
     isolate(&cluster, &[0, 1]);
     sleep(10 * SECOND).await;
     ensure!(
-        shop.get("thane/kv/").await?.is_stale,
+        shop.get("thane/kv/color").await?.is_stale,
         "the side that is cut off has not noticed"
     );
     ensure!(
-        !voter.get("thane/kv/").await?.is_stale,
+        !voter.get("thane/kv/color").await?.is_stale,
         "the side with the quorum is stale"
     );
     for (host, own_instance) in [(&voter, r#""Node":"a""#), (&shop, r#""Node":"shop-0""#)] {

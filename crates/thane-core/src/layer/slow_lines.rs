@@ -111,6 +111,21 @@ impl LayerContext<'_> {
         }
     }
 
+    /// Chooses the member that spreads this node's updates. Voters are preferred, because another member
+    /// may have a slow line that it has not noticed yet.
+    pub(crate) fn choose_relay(&mut self) -> Option<Arc<str>> {
+        let is_listener = self.is_reachable_listener();
+        let log = self.layers.raft_log();
+        let is_wanted = |id, entry: &Entry| {
+            let is_voter = log.as_ref().is_some_and(|log| log.has_voter(&entry.name));
+            is_voter && is_listener(id, entry) && !is_slow(entry)
+        };
+        match self.cx.choose_with_keys(1, is_wanted).pop() {
+            Some(id) => Some(self.cx.table[id].name.clone()),
+            None => self.choose_fast(1).pop(),
+        }
+    }
+
     /// Chooses among the reachable members with a capability. Members on slow lines are left out,
     /// unless all are slow.
     pub(crate) fn choose_capable(

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const CHUNK_BYTES_MIN: usize = 1200;
 /// The number of chunks into which a window is divided.
 const CHUNKS: usize = 4;
-/// The smallest window, unless the delay exceeds [`DELAY_MAX`]. Two chunks keep a line busy, and take a third of a second at 64 kbit/s.
+/// The smallest window. Two chunks keep a line busy, and take a third of a second at 64 kbit/s.
 const BYTES_MIN: usize = 2 * CHUNK_BYTES_MIN;
 /// The first window. It takes less than the `lan` profile's probe interval at 64 kbit/s.
 const BYTES_AT_START: usize = CHUNKS * CHUNK_BYTES_MIN;
@@ -28,10 +28,10 @@ const QUEUEING: Duration = Duration::from_millis(100);
 /// Acknowledgments have arrived together if they are less than this fraction (1/n) of their delay
 /// apart. On a full line, the fraction is 1/[`CHUNKS`].
 const TOGETHER: u32 = 4 * CHUNKS as u32;
-/// At this delay the window shrinks, down to a single chunk, even if the delay has never been shorter.
-/// A stream that begins behind a full queue would otherwise take that queue for the path's delay. A
-/// satellite's round trip stays below it.
-const DELAY_MAX: Duration = Duration::from_secs(1);
+/// At this delay the window shrinks even if the delay has never been shorter, unless whole windows are
+/// acknowledged together. A stream that begins behind a full queue would otherwise take that queue for the
+/// path's delay.
+const DELAY_MAX: Duration = Duration::from_millis(1200);
 /// A message up to this size may be sent beyond the window, unless it would end a chunk. Renewals then
 /// wait for no acknowledgment.
 const SMALL_BYTES_MAX: usize = CHUNK_BYTES_MIN / 2;
@@ -121,9 +121,14 @@ impl Window {
 
         let is_clear = queueing < QUEUEING / 2;
         let is_together = gap < delay / TOGETHER;
-        if delay >= DELAY_MAX && !is_together {
-            self.size = self.size.saturating_sub(bytes).max(CHUNK_BYTES_MIN);
-        } else if (is_clear || is_together) && delay < DELAY_MAX {
+        let is_long = delay >= DELAY_MAX;
+        // After a loss, acknowledgments arrive together too, so a long delay needs both signs.
+        let has_room = if is_long {
+            is_clear && is_together
+        } else {
+            is_clear || is_together
+        };
+        if has_room {
             // If both hold, the whole window has passed in a quarter of the round trip.
             let growth = if is_clear && is_together {
                 3 * bytes
@@ -133,7 +138,7 @@ impl Window {
             if is_used {
                 self.size = (self.size + growth).min(BYTES_MAX);
             }
-        } else if queueing > QUEUEING && self.size > BYTES_MIN {
+        } else if queueing > QUEUEING || is_long {
             self.size = self.size.saturating_sub(bytes / 2).max(BYTES_MIN);
         }
         Ok(())
@@ -223,15 +228,27 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_begins_behind_a_full_queue_keeps_one_chunk_in_it() {
+    fn a_stream_that_begins_behind_a_full_queue_adds_little_to_it() {
         let start = Instant::now();
         let mut window = Window::new(start);
-        path(64, 3000).run(&mut window, start, 10_000 * MILLISECOND);
-        assert_eq!(window.size, CHUNK_BYTES_MIN);
+        // Other streams take three quarters of a line of 64 kbit/s.
+        path(16, 2000).run(&mut window, start, 20_000 * MILLISECOND);
+        assert_eq!(window.size, BYTES_MIN);
 
         let now = window.acknowledged_at;
         while window.take(usize::MAX, now).bytes > 0 {}
         assert_eq!(window.take(200, now).bytes, 200, "a renewal does not wait");
+    }
+
+    #[test]
+    fn a_long_path_is_not_mistaken_for_a_queue() {
+        let start = Instant::now();
+        let (used, queue) =
+            path(2000, 2000).run(&mut Window::new(start), start, 120_000 * MILLISECOND);
+        assert!(
+            used > 0.5 && queue < 2000 * MILLISECOND,
+            "{used:.2}, {queue:?}"
+        );
     }
 
     #[test]

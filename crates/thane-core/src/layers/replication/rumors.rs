@@ -289,7 +289,7 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         // Each further member would open a connection for the large updates, and fetch them again.
         if cx.is_spared() && self.hot.len() > 1 {
             let relay = self.relay.take().filter(|relay| cx.is_live(relay));
-            self.relay = relay.or_else(|| cx.choose_fast(1).pop());
+            self.relay = relay.or_else(|| cx.choose_relay());
             return self.relay.iter().cloned().collect();
         }
         self.relay = None;
