@@ -71,6 +71,12 @@ impl LayerContext<'_> {
         self.cx.is_own_line_slow() && self.conversations().any(is_earlier)
     }
 
+    /// Whether this member has announced a slow line.
+    pub(crate) fn has_slow_line(&self, name: &str) -> bool {
+        let id = self.cx.table.find(name);
+        id.is_some_and(|id| self.cx.has_slow_line(id))
+    }
+
     /// Whether this node's line is known to be slow, or has a queue.
     pub(crate) fn is_own_line_limited(&self) -> bool {
         self.cx.is_own_line_slow() || self.cx.is_line_delayed()

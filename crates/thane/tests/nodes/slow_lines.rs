@@ -167,6 +167,13 @@ async fn a_burst_overflows_a_slow_line_only_for_a_moment() {
             let is_same = async || values(&nodes[0]) == values(&nodes[5]);
             let time = time_until("the stores are the same", is_same).await;
             assert!(time < 60 * SECOND, "{case}: {time:?}");
+
+            // The version vectors converge too, which ends the comparisons.
+            sleep(40 * SECOND).await;
+            let before = net.usage("n5");
+            sleep(30 * SECOND).await;
+            let connections = (net.usage("n5") - before).connections;
+            assert!(connections <= 4, "{case}: {connections}");
         }
     }
 }

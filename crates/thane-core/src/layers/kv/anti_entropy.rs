@@ -191,6 +191,13 @@ impl Replica {
         } else if peer.state == PeerState::Behind {
             // Only the side that opens a session learns that it has caught up.
             Part::Differ(ours)
+        } else if theirs.contents == ours.contents
+            && cx.has_slow_line(by)
+            && cx.random().is_multiple_of(2)
+        {
+            // Only that side merges the other's version vector, too. Either may lack some of it, and no
+            // member asks a slow one to compare, so the two take turns at random.
+            Part::Differ(ours)
         } else {
             return self.begin_comparison(cx, contents, by, theirs);
         };
