@@ -29,6 +29,11 @@ pub(crate) mod search;
 pub(crate) mod send_rate;
 #[cfg_attr(
     not(feature = "layers"),
+    expect(dead_code, reason = "only the built-in layers spread rumors")
+)]
+pub(crate) mod send_window;
+#[cfg_attr(
+    not(feature = "layers"),
     expect(dead_code, reason = "only the built-in layers have sponsors")
 )]
 pub(crate) mod slow_lines;
@@ -149,6 +154,7 @@ pub(crate) struct Context {
     pub(crate) tunnels: tunnels::Tunnels,
     pub(crate) line: line::Line,
     pub(crate) slow_lines: slow_lines::SlowLines,
+    pub(crate) send_window: send_window::SendWindow,
     /// The last address that sent an HTTP request to the gossip port.
     pub(crate) last_http_client: Option<IpAddr>,
     /// `None` while identities are off.
@@ -256,6 +262,7 @@ impl Context {
             tunnels: tunnels::Tunnels::default(),
             line: line::Line::default(),
             slow_lines: slow_lines::SlowLines::default(),
+            send_window: send_window::SendWindow::default(),
             last_http_client: None,
             identities: None,
             statements: BroadcastQueue::new(seed),

@@ -88,10 +88,10 @@ impl Context {
         self.config.abilities.has(Capabilities::SLOW_LINE)
     }
 
-    /// The round trip that the failure detector must allow this member. It is zero unless that member
+    /// The round trip that the failure detector must allow this member. It is zero unless either end
     /// has announced a slow line, or this node's own line is delayed.
     pub(crate) fn allowed_delay(&self, id: MemberId) -> Duration {
-        if self.has_slow_line(id) {
+        if self.is_path_slow(id) {
             ROUND_TRIP_MAX
         } else {
             ROUND_TRIP_MAX.min(2 * self.line_delay())

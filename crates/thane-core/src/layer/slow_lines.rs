@@ -63,12 +63,15 @@ impl LayerContext<'_> {
 
     /// Whether a peer should be turned away, because this node's line is slow and an earlier
     /// conversation that a peer has begun is using it. Peers can get the same data from each other.
-    pub(crate) fn is_serving_earlier_peer(&self, stream: StreamId) -> bool {
+    pub(crate) fn is_serving_earlier_peer(&mut self, stream: StreamId) -> bool {
+        if !self.is_spared() {
+            return false;
+        }
         let Some(asking) = self.cx.streams.get(&stream) else {
             return false;
         };
         let is_earlier = |it: &Stream| it.purpose == Purpose::Inbound && it.begun < asking.begun;
-        self.cx.is_own_line_slow() && self.conversations().any(is_earlier)
+        self.conversations().any(is_earlier)
     }
 
     /// Whether this member has announced a slow line.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use self::overflow::OverflowWatch;
 use super::Node;
 use crate::api::notice::{Level, Subsystem};
+use crate::context::send_window::SendWindow;
 use crate::context::{Context, LifeState};
 use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
@@ -182,6 +183,7 @@ impl Node {
         let abilities = cx.config.abilities;
         let text = if is_slow {
             cx.config.abilities = abilities | Capabilities::SLOW_LINE;
+            cx.send_window = SendWindow::default();
             "this member's line is full, so one other member will send it the updates that all \
              would otherwise gossip"
         } else {

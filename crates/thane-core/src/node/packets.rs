@@ -246,6 +246,7 @@ impl Node {
         if self.detector.relay_acked(&mut self.cx, ack.seq)
             || self.cx.partition_check_acked(ack.seq)
             || self.cx.line_test_acked(ack.seq)
+            || self.cx.window_ping_acked(ack.seq)
             || self.own_line.acked(ack.seq)
         {
             return;

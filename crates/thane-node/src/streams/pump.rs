@@ -289,7 +289,9 @@ impl Pump {
         writer: &mut (impl AsyncWrite + Unpin),
         mut unsent: &[u8],
     ) -> io::Result<()> {
+        let mut reported = None;
         loop {
+            let waiting = unsent.len();
             while let Some(header) = self.pacer.next_frame(unsent.len()) {
                 let (data, rest) = unsent.split_at(header.length);
                 let header = header.encode();
@@ -299,6 +301,11 @@ impl Pump {
             }
             if unsent.is_empty() {
                 return Ok(());
+            }
+            // The reader reports no progress if a whole window is acknowledged at once.
+            if unsent.len() < waiting {
+                self.report_progress(reported.get_or_insert_with(Instant::now))
+                    .await;
             }
             self.pacer.changed().await;
         }

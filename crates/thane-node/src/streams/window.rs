@@ -20,6 +20,9 @@ const CHUNKS: usize = 4;
 const BYTES_MIN: usize = 2 * CHUNK_BYTES_MIN;
 /// The first window. It takes less than the `lan` profile's probe interval at 64 kbit/s.
 const BYTES_AT_START: usize = CHUNKS * CHUNK_BYTES_MIN;
+/// A router may pass a few kilobytes at full speed before it limits the rate. Up to this size, the window
+/// therefore grows at most by what has been acknowledged.
+const BURST_BYTES: usize = 2 * BYTES_AT_START;
 /// The largest window, which is also Linux's default limit for a send buffer.
 const BYTES_MAX: usize = 4 << 20;
 /// The queueing delay that the window aims at. It grows only below half of this, because one more
@@ -130,7 +133,7 @@ impl Window {
         };
         if has_room {
             // If both hold, the whole window has passed in a quarter of the round trip.
-            let growth = if is_clear && is_together {
+            let growth = if is_clear && is_together && self.size > BURST_BYTES {
                 3 * bytes
             } else {
                 bytes

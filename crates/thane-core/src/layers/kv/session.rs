@@ -451,9 +451,7 @@ impl Replica {
     /// Whether to end a peer's session for the sake of a slow line. Another cell may have no other
     /// source.
     fn is_sparing_line(&self, cx: &mut LayerContext<'_>, stream: StreamId) -> bool {
-        cx.is_serving_earlier_peer(stream)
-            && cx.is_spared()
-            && !self.imports.is_from_other_cell(stream)
+        cx.is_serving_earlier_peer(stream) && !self.imports.is_from_other_cell(stream)
     }
 
     /// Replies to a request. Returns `None` to close the session.

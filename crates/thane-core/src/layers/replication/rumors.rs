@@ -346,7 +346,16 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         } else {
             u32::MAX
         };
+        let packets_max = match cx.cx.gossip_allowance() {
+            Some(0) => {
+                self.schedule(cx);
+                return 0;
+            }
+            Some(bytes) => (bytes as usize).div_ceil(targets.len() * cx.room()),
+            None => ROUND_PACKETS_MAX,
+        };
         let mut packets = Packets::new(targets, header, cx.room());
+        packets.count_max = packets_max.min(ROUND_PACKETS_MAX);
         let names = packets.to.iter().map(|(name, _)| name);
         packets.fed = names
             .filter(|name| cx.is_capable(name, Capabilities::FEEDS))
@@ -425,6 +434,8 @@ struct Packets {
     fed: Vec<Arc<str>>,
     header: Vec<u8>,
     room: usize,
+    /// Maximum number of packets to each target.
+    count_max: usize,
 }
 
 impl Packets {
@@ -438,6 +449,7 @@ impl Packets {
             fed: Vec::new(),
             header,
             room,
+            count_max: ROUND_PACKETS_MAX,
         }
     }
 
@@ -455,7 +467,7 @@ impl Packets {
                 .last()
                 .is_none_or(|packet| packet.len() + part.bytes.len() > self.room)
             {
-                if packets.len() == ROUND_PACKETS_MAX {
+                if packets.len() == self.count_max {
                     return None;
                 }
                 packets.push(self.header.clone());

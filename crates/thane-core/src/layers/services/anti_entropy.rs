@@ -347,6 +347,7 @@ impl Replica {
         what: &Talk<'_>,
     ) {
         match self.comparisons.receive(cx, stream, what) {
+            Some(Incoming::Request(_)) if cx.is_serving_earlier_peer(stream) => cx.close(stream),
             Some(Incoming::Request(request)) => {
                 let response = self.handle_request(cx, contents, request);
                 respond(cx, stream, response);

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use crate::api::member::State;
 use crate::context::Context;
+use crate::context::slow_lines::is_slow;
 use crate::membership::capabilities::Capabilities;
 use crate::node::Node;
 use crate::node::anti_entropy::AntiEntropy;
@@ -109,7 +110,8 @@ impl Node {
         }
         let own = self.cx.own;
         let chosen = self.cx.table.choose(&mut self.cx.rng, 1, |id, entry| {
-            id != own && entry.state == State::Alive && entry.abilities.has(Capabilities::DIGESTS)
+            let compares = entry.abilities.has(Capabilities::DIGESTS) && !is_slow(entry);
+            id != own && entry.state == State::Alive && compares
         });
         chosen.first().copied()
     }

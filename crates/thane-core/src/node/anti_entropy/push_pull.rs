@@ -21,6 +21,7 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId};
 use crate::context::Context;
 use crate::context::packets::Receiver;
+use crate::context::slow_lines::is_slow;
 use crate::context::streams::{Purpose, Stream};
 use crate::gossip::nonces::Sealed;
 use crate::membership::entry::Entry;
@@ -526,9 +527,11 @@ impl Node {
 
 fn choose_partner(cx: &mut Context) -> Option<MemberId> {
     let own = cx.own;
-    cx.choose_near(1, |id, entry| id != own && entry.state == State::Alive)
-        .first()
-        .copied()
+    let is_partner = |id, entry: &Entry| id != own && entry.state == State::Alive;
+    // A slow member makes its own exchanges, one at a time. Those of its peers would pile up.
+    let fast = cx.choose_near(1, |id, entry| is_partner(id, entry) && !is_slow(entry));
+    let any = || cx.choose_near(1, is_partner).first().copied();
+    fast.first().copied().or_else(any)
 }
 
 /// Returns the shared state exchange whose buffer `bytes` points to, if this node can read it.

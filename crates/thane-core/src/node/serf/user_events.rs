@@ -24,6 +24,7 @@ use crate::config::USER_EVENT_BYTES_MAX;
 use crate::context::Context;
 use crate::context::packets::Receiver;
 use crate::context::queues::Queue;
+use crate::context::slow_lines::is_slow;
 use crate::context::streams::Purpose;
 use crate::gossip::broadcast_queue::PART_BYTES;
 use crate::gossip::lamport::{LamportClock, LamportJump};
@@ -421,7 +422,7 @@ fn compare(
 ) -> bool {
     let own = cx.own;
     let chosen = cx.table.choose(&mut cx.rng, 1, |id, entry| {
-        id != own && entry.state == State::Alive
+        id != own && entry.state == State::Alive && !is_slow(entry)
     });
     let Some(id) = chosen.first() else {
         return false;
