@@ -244,14 +244,12 @@ mod tests {
     }
 
     #[test]
-    fn a_long_path_is_not_mistaken_for_a_queue() {
+    fn a_window_grows_on_a_long_path() {
         let start = Instant::now();
-        let (used, queue) =
-            path(2000, 2000).run(&mut Window::new(start), start, 120_000 * MILLISECOND);
-        assert!(
-            used > 0.5 && queue < 2000 * MILLISECOND,
-            "{used:.2}, {queue:?}"
-        );
+        let mut window = Window::new(start);
+        let (_, queue) = path(2000, 2000).run(&mut window, start, 120_000 * MILLISECOND);
+        assert!(window.size > 5 * BYTES_AT_START, "{}", window.size);
+        assert!(queue < 550 * MILLISECOND, "{queue:?}");
     }
 
     #[test]

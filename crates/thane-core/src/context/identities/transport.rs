@@ -212,7 +212,6 @@ impl Context {
 
     /// Whether this node has just started, and its handshakes suggest a slow line. A test of the line
     /// takes a few seconds longer to show that.
-    #[cfg(feature = "layers")]
     pub(crate) fn starts_slowly(&self) -> bool {
         let is_starting = self.identities.as_ref().is_some_and(|it| it.is_starting);
         is_starting && self.defers_handshakes()

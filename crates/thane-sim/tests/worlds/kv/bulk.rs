@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use thane_core::Replay;
 use thane_core::kv::NUMBER;
 use thane_core::kv::command::Action;
+use thane_core::{Node, Replay};
 use thane_sim::check::values;
 use thane_sim::{Crash, Quality};
 
@@ -149,9 +149,11 @@ fn delete_a_scattered_copy(cluster: &mut Cluster) -> usize {
     cluster.world.run_for(MINUTE);
     cluster.heal();
     let seed = cluster.world.addr(cluster.hosts[1]);
-    cluster.world.command(cluster.hosts[0], |node, now| {
-        node.join(now, &[seed], Replay::Ignore).unwrap()
-    });
+    let join = |node: &mut Node, now| node.join(now, &[seed], Replay::Ignore).unwrap();
+    // The first exchange only makes each side refute its failure, and neither has a peer to tell.
+    cluster.world.command(cluster.hosts[0], join);
+    cluster.world.run_for(Duration::from_millis(10));
+    cluster.world.command(cluster.hosts[0], join);
     step_until(cluster, |cluster| cluster.view(1).len() > KEYS);
     cluster.world.crash(cluster.hosts[0], Crash::Process);
     cluster.world.run_for(MINUTE);

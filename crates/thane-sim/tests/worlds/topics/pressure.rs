@@ -91,7 +91,7 @@ fn a_slow_member_is_named_and_catches_up_at_the_rate_of_its_line() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn members_relay_for_a_publisher_whose_line_cannot_carry_a_copy_for_each() {
-    let mut flood = Flood::started(0, 9, "");
+    let mut flood = Flood::started(1, 9, "");
     flood.limit(0, 250_000);
     for _ in 0..30 {
         flood.publish(BUSY, 1, 100_000);
