@@ -421,9 +421,12 @@ fn compare(
     may_compare: bool,
 ) -> bool {
     let own = cx.own;
-    let chosen = cx.table.choose(&mut cx.rng, 1, |id, entry| {
-        id != own && entry.state == State::Alive && !is_slow(entry)
-    });
+    let is_peer = |id, entry: &Entry| id != own && entry.state == State::Alive;
+    let is_fast_peer = |id, entry: &Entry| is_peer(id, entry) && !is_slow(entry);
+    let mut chosen = cx.table.choose(&mut cx.rng, 1, is_fast_peer);
+    if chosen.is_empty() {
+        chosen = cx.table.choose(&mut cx.rng, 1, is_peer);
+    }
     let Some(id) = chosen.first() else {
         return false;
     };
