@@ -106,6 +106,7 @@ struct Context {
     /// A permit for each stream.
     streams: Arc<Semaphore>,
     topic_streams: Arc<metrics::TopicStreams>,
+    topic_stream_seats: topic_stream::Seats,
 }
 
 impl FromRequestParts<Context> for Caller {
@@ -128,6 +129,7 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         store: Store::Own,
         pending: Arc::default(),
         streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+        topic_stream_seats: topic_stream::Seats::default(),
         topic_streams: backend
             .metrics()
             .map(metrics::Metrics::topic_streams)

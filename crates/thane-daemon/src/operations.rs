@@ -108,6 +108,11 @@ impl Backend {
         self.agent.stopping().await;
     }
 
+    /// The runtime of the node's thread. A task that blocks it delays gossip.
+    pub(crate) fn node_runtime(&self) -> tokio::runtime::Handle {
+        self.agent.node.runtime().clone()
+    }
+
     /// Samples the counters for `doctor` and frees unused caches, until it is dropped.
     pub(crate) async fn maintain(&self) -> Infallible {
         let mut ticks = interval(doctor::SAMPLE_INTERVAL);

@@ -14,6 +14,7 @@ pub(crate) mod encoding;
 mod exchange;
 mod framing;
 mod guard;
+mod movable;
 mod observer;
 mod redirect;
 mod refusals;
@@ -54,6 +55,7 @@ pub use self::drain::{Drain, InFlight};
 pub use self::exchange::{Attached, EVENT_STREAM, Silence};
 use self::exchange::{Exchange, Phase};
 use self::guard::Caller;
+use self::movable::Movable;
 pub use self::observer::{Observer, Responded};
 pub use self::refusals::Refusal;
 use self::refusals::RefusalLog;
@@ -321,8 +323,10 @@ impl Server {
         let can_switch = served.into_parts().read_buf.is_empty();
         let Err(error) = result else {
             let successor = lock(successor).take().filter(|_| can_switch);
-            let protocol =
-                successor.and_then(|next| next.start(Box::new(connection.into_transport())));
+            let protocol = successor.and_then(|next| {
+                let transport = Movable::new(connection.into_transport());
+                next.start(Box::new(transport))
+            });
             if let Some(protocol) = protocol {
                 protocol.await;
             }

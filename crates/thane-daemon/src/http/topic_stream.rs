@@ -4,8 +4,11 @@
 //! Each topic has a separate connection, so TCP provides the backpressure, and a blocked topic
 //! delays no other. The first error ends the stream, so a publisher's messages never have a hole.
 
+mod placement;
+
 use std::convert::Infallible;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -24,6 +27,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+pub(super) use self::placement::Seats;
+use self::placement::Streak;
 use super::Context;
 use super::request::Request;
 use super::response::Reply;
@@ -90,7 +95,11 @@ async fn open(
         Some(from) => subscription = Some(caller.call(Subscribe { topic, from }).await?),
         None => caller.call(CheckAccess { topic, level }).await?,
     }
+    let seats = context.topic_stream_seats.clone();
+    let node = context.backend.node_runtime();
+    let streak = Arc::new(Streak::default());
     let stream = Stream {
+        streak: Arc::clone(&streak),
         _permit: context.topic_streams.admit(topic)?,
         context,
         principal,
@@ -100,7 +109,8 @@ async fn open(
         publishing: Mutex::new(()),
     };
     let response = thane_http::upgrade(&head, PROTOCOL, |connection| {
-        Box::pin(stream.serve(connection, subscription))
+        let serving = Box::pin(stream.serve(connection, subscription));
+        Box::pin(seats.run(serving, streak, node))
     });
     Ok(response.ok_or_else(|| {
         Error::invalid(format!(
@@ -132,6 +142,7 @@ struct Stream {
     level: Level,
     /// Held from the start of a publish until its acknowledgment.
     publishing: Mutex<()>,
+    streak: Arc<Streak>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -210,6 +221,7 @@ impl Stream {
                 }
             };
             intake.complete(size);
+            self.streak.count(size);
             if size > 2 * READ_BYTES {
                 // A stream that is idle, or waits for admission, must not keep a large buffer.
                 input = BytesMut::from(&input[..]);
@@ -307,7 +319,8 @@ impl Stream {
                 .topic_streams
                 .delivered
                 .fetch_add(count, Ordering::Relaxed);
-            writer.lock().await.send(batch).await?;
+            let bytes = writer.lock().await.send(batch).await?;
+            self.streak.count(bytes);
             // The access is checked whenever this task is woken, and a fast topic never lets it wait.
             if !batches.is_empty() {
                 tokio::task::yield_now().await;
@@ -342,7 +355,9 @@ struct Writer {
 }
 
 impl Writer {
-    async fn send(&mut self, batch: Batch) -> Result<(), End> {
+    /// Returns the number of bytes sent.
+    async fn send(&mut self, batch: Batch) -> Result<usize, End> {
+        let mut bytes = 0;
         let mut cursor = batch.start;
         if let Some(moved) = batch.moved {
             frames::put(&mut self.output, Kind::Note, why_moved(moved).as_bytes());
@@ -352,6 +367,7 @@ impl Writer {
             // With many publishers, the cursors can be far larger than the messages.
             if self.output.len() >= BATCH_BYTES {
                 frames::put(&mut self.output, Kind::BatchEnd, &[]);
+                bytes += self.output.len();
                 self.flush().await?;
                 tokio::task::yield_now().await;
             }
@@ -362,7 +378,9 @@ impl Writer {
             Kind::BatchEnd,
             position.unwrap_or_default().as_bytes(),
         );
-        self.flush().await
+        bytes += self.output.len();
+        self.flush().await?;
+        Ok(bytes)
     }
 
     async fn flush(&mut self) -> Result<(), End> {

@@ -102,6 +102,14 @@ impl AnySocket {
         }
     }
 
+    pub(super) fn register_here(&mut self) -> io::Result<()> {
+        match self {
+            Self::Real(socket) => socket.register_here(),
+            #[cfg(feature = "testing")]
+            Self::Simulated(_) => Ok(()),
+        }
+    }
+
     pub(super) fn set_zero_linger(&self) -> io::Result<()> {
         match self {
             Self::Real(socket) => socket.set_zero_linger(),

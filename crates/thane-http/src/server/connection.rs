@@ -35,10 +35,15 @@ const RESET_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A connection, with or without TLS.
 pub(super) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     fn socket(&self) -> &AnySocket;
+    fn socket_mut(&mut self) -> &mut AnySocket;
 }
 
 impl Transport for AnySocket {
     fn socket(&self) -> &AnySocket {
+        self
+    }
+
+    fn socket_mut(&mut self) -> &mut AnySocket {
         self
     }
 }
@@ -46,6 +51,10 @@ impl Transport for AnySocket {
 impl Transport for TlsStream<AnySocket> {
     fn socket(&self) -> &AnySocket {
         self.get_ref().0
+    }
+
+    fn socket_mut(&mut self) -> &mut AnySocket {
+        self.get_mut().0
     }
 }
 

@@ -115,6 +115,18 @@ impl Socket {
         either!(self, stream => stream.take_error())
     }
 
+    /// Registers the socket with the current runtime instead of the one that accepted it.
+    pub(super) fn register_here(&mut self) -> io::Result<()> {
+        let copy = either!(&*self, stream => socket2::SockRef::from(stream).try_clone())?;
+        copy.set_nonblocking(true)?;
+        *self = match self {
+            Self::Tcp(_) => Self::Tcp(TcpStream::from_std(copy.into())?),
+            #[cfg(unix)]
+            Self::Unix(_) => Self::Unix(UnixStream::from_std(copy.into())?),
+        };
+        Ok(())
+    }
+
     /// Makes the kernel drop unsent data when the socket is closed. A Unix socket has no unsent
     /// data.
     pub(super) fn set_zero_linger(&self) -> io::Result<()> {
