@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"sync"
@@ -23,8 +22,6 @@ const (
 	queuedMax = 2
 	// streamsMax is the maximum number of topics that one client publishes to over streams. The others use requests.
 	streamsMax = 32
-	// unblockedBytesMax is the size of a write that always fits into an empty socket.
-	unblockedBytesMax = 4 << 10
 	// idleMax is the interval at which unused publishers are closed. The agent would close their streams after 120 s.
 	idleMax = 30 * time.Second
 	// backgroundMax is the timeout of a request that no caller can cancel.
@@ -327,8 +324,7 @@ func (p *publisher) send(ctx context.Context, ours *parcel, requestTimeout time.
 	if p.mayStream && (p.stream == nil || p.stream.hasEnded()) {
 		p.stream = nil
 		if stream := p.opener.open(ctx, p.client, p.topic, nil); stream != nil {
-			p.stream = &publishStream{topicStream: stream, acks: make(chan uint64, 1)}
-			go p.stream.receive()
+			p.stream = newPublishStream(stream)
 		}
 	}
 	if ctx.Err() != nil {
@@ -363,64 +359,4 @@ func (p *publisher) post(ctx context.Context, ours *parcel, timeout time.Duratio
 		return err
 	}
 	return p.client.call(ctx, r, nil)
-}
-
-// publishStream reads in the background, so that it notices a closed connection before a write would be in doubt.
-type publishStream struct {
-	*topicStream
-	sent uint64
-	// acks is closed when the stream ends with err.
-	acks chan uint64
-	err  error
-}
-
-func (s *publishStream) receive() {
-	defer close(s.acks)
-	defer s.close()
-	for s.err == nil {
-		kind, body, err := s.next()
-		s.err = err
-		if kind == frameAck {
-			select {
-			case s.acks <- body.number():
-			default:
-				s.err = errMalformed
-			}
-		}
-	}
-}
-
-func (s *publishStream) hasEnded() bool {
-	select {
-	case <-s.acks:
-		s.close()
-		return true
-	default:
-		return false
-	}
-}
-
-func (s *publishStream) publish(ctx context.Context, ours *parcel) error {
-	if len(*ours.frame) > unblockedBytesMax && ctx.Done() != nil {
-		defer s.closeWith(ctx)()
-	}
-	s.sent += uint64(ours.count)
-	// If the write fails, the reader reports why.
-	_, _ = s.connection.Write(*ours.frame)
-	select {
-	case count, isOpen := <-s.acks:
-		var failure *Error
-		switch {
-		case count == s.sent:
-			return nil
-		case isOpen:
-			return undecided(http.MethodPost, errMalformed)
-		case errors.As(s.err, &failure):
-			return failure
-		case ctx.Err() == nil:
-			return undecided(http.MethodPost, s.err)
-		}
-	case <-ctx.Done():
-	}
-	return undecided(http.MethodPost, ctx.Err())
 }
