@@ -1,6 +1,7 @@
 //! Checks for cells that are unreachable, silent or too large, and for members that are in the
 //! wrong cell or in none.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use thane::cells::CELL_TAG;
@@ -15,17 +16,6 @@ const MEMBERS_MAX: u64 = 5000;
 const NAMED_MAX: usize = 8;
 
 pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
-    let silent = view.diagnosis.cells_silent.iter().map(|(cell, &seconds)| {
-        let what = format!(
-            "no update received for {}",
-            span(Duration::from_secs(seconds))
-        );
-        let remedy = format!(
-            "Check the cell's members and the network. If the cell is permanently gone, run 'thane \
-            cells remove {cell}'."
-        );
-        Finding::warning("cell-silent", format!("cell {cell}"), what, remedy)
-    });
     let large = view
         .diagnosis
         .cells_live
@@ -43,8 +33,11 @@ pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
                 remedy,
             )
         });
-    unreachable(view)
-        .chain(silent)
+    let lost = match cut_off(view) {
+        Some(finding) => vec![finding],
+        None => unreachable(view).chain(silent(view)).collect(),
+    };
+    lost.into_iter()
         .chain(large)
         .chain(mixing(view))
         .chain(without_cell(view))
@@ -52,15 +45,58 @@ pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
         .collect()
 }
 
+/// Reports once that no other cell responds. The cause is then this cell's line, and advice about each
+/// of the others would mislead.
+fn cut_off(view: &View) -> Option<Finding> {
+    let diagnosis = &view.diagnosis;
+    let silent = diagnosis.cells_silent.keys();
+    let lost: BTreeSet<_> = diagnosis.cells_unreachable.keys().chain(silent).collect();
+    let others = diagnosis.cells_live.len().saturating_sub(1);
+    // With a single other cell, the fault may be at either end.
+    if others < 2 || lost.len() < others {
+        return None;
+    }
+    let mut what = format!("cannot reach any of the {others} other cells");
+    if let Some((cell, reason)) = diagnosis.cells_unreachable.first_key_value() {
+        let (problem, _) = problem_and_fix(reason);
+        what = format!("{what}; for example {cell}: {problem}");
+    }
+    let remedy = "Check this site's line and its gateway first. Do not remove the other cells: this \
+                  cell catches up when the line is back.";
+    Some(Finding::warning(
+        "cell-unreachable",
+        view.name(),
+        what,
+        remedy,
+    ))
+}
+
+fn silent(view: &View) -> impl Iterator<Item = Finding> {
+    view.diagnosis.cells_silent.iter().map(|(cell, &seconds)| {
+        let what = format!(
+            "no update received for {}",
+            span(Duration::from_secs(seconds))
+        );
+        let remedy = format!(
+            "Check the cell's members and the network. If the cell is permanently gone, run 'thane \
+            cells remove {cell}'."
+        );
+        Finding::warning("cell-silent", format!("cell {cell}"), what, remedy)
+    })
+}
+
+/// An error states the problem and, after a semicolon, the fix.
+fn problem_and_fix(reason: &str) -> (&str, &str) {
+    let parts = reason.split_once("; ");
+    parts.unwrap_or((reason, "run 'thane doctor' in that cell"))
+}
+
 fn unreachable(view: &View) -> impl Iterator<Item = Finding> {
     view.diagnosis
         .cells_unreachable
         .iter()
         .map(|(cell, reason)| {
-            // An error states the problem and, after a semicolon, the fix.
-            let (problem, fix) = reason
-                .split_once("; ")
-                .unwrap_or((reason, "run 'thane doctor' in that cell"));
+            let (problem, fix) = problem_and_fix(reason);
             let what = format!("cannot be reached: {problem}");
             let remedy = format!("To fix this, {fix}.");
             Finding::warning("cell-unreachable", format!("cell {cell}"), what, remedy)
@@ -128,6 +164,24 @@ mod tests {
     use super::*;
     use crate::doctor::WireForm;
     use crate::doctor::diagnosis::Diagnosis;
+
+    #[test]
+    fn a_cell_that_reaches_no_other_is_told_to_check_its_own_line() {
+        let mut diagnosis = Diagnosis::default();
+        for cell in ["dc", "own", "shop"] {
+            diagnosis.cells_live.insert(cell.into(), 1);
+        }
+        diagnosis.cells_silent.insert("shop".into(), 7200);
+        let findings = |it: &Diagnosis| of_fleet(&View::new("", it.clone(), Vec::new()));
+        assert!(findings(&diagnosis)[0].remedy.contains("cells remove shop"));
+
+        diagnosis
+            .cells_unreachable
+            .insert("dc".into(), "timed out".into());
+        let findings = findings(&diagnosis);
+        assert_eq!(findings.len(), 1);
+        assert!(findings[0].remedy.starts_with("Check this site's line"));
+    }
 
     #[test]
     fn silent_and_large_cells_and_attempts_to_mix_are_found() {

@@ -35,8 +35,9 @@ pub(super) const fn is_line_full(view: &View) -> bool {
 
 pub(super) fn slow_line(view: &View) -> Option<Finding> {
     let what = "has a line that gossip would fill, so one other member sends it all updates";
-    let remedy = "Nothing is lost, but updates can arrive a few seconds later. If this line should be \
-                  fast, check it. Otherwise, a cell of its own would reduce its traffic further.";
+    let remedy = "Updates arrive as fast as the line allows. During a burst, this member can miss \
+                  queries and older user events. If this line should be fast, check it. Otherwise, \
+                  a separate cell would reduce its traffic.";
     let note = || Finding::new(Severity::Note, "line-slow", view.name(), what, remedy);
     view.diagnosis.line.is_slow.then(note)
 }

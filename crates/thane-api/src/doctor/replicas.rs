@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use thane::CollectExt;
 use thane_term::format::span;
+use thane_wire::rpc::{Member, MemberStatus};
 
 use super::diagnosis::{self, Diagnosis};
 use super::finding::{Finding, Severity, some_of};
+use super::pressure::is_line_full;
 use super::view::View;
 use crate::backup::RESTORE_MARKER;
 use crate::key_space::KeySpace;
@@ -51,6 +53,10 @@ enum Unit {
 const RECONNECT_MEMBERS: &str = "Check the network between this agent and the other members, and its -retry-join addresses. It \
      catches up automatically. If the missing members are gone permanently, remove them with \
      'thane force-leave'.";
+
+const WAIT_FOR_LINE: &str = "This agent's line is full, so it is probably still catching up. Wait, \
+     and do not restart it. If this lasts, the cluster changes faster than the line can carry: \
+     write less, or give this site a separate cell.";
 
 const OPERATOR_RECORDS_FULL: &str = "At the limit, no token or policy can be created. Revoke unused tokens, and forget old records \
      with 'thane operator checkpoint'.";
@@ -161,6 +167,12 @@ const fn store_capacities(remedy: &'static str) -> [Capacity; 2] {
     ]
 }
 
+/// Whether a full line is the likely reason for a replica's state. With a member down, it may not be.
+fn is_catching_up(view: &View) -> bool {
+    let has_failed = |member: &Member| member.status == MemberStatus::Failed;
+    is_line_full(view) && !view.members.iter().any(has_failed)
+}
+
 /// Reports the replicas of one agent that are stale or loading.
 pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
     REPLICAS.iter().filter_map(|replica| {
@@ -195,8 +207,13 @@ pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
         };
         let what = format!("the replica on {} {what}", view.name());
         let headline = format!("This agent's replica of the {} is {state}", replica.name);
-        let finding = Finding::new(severity, kind, replica.name, what, replica.reconnect);
-        Some(finding.in_short(replica.name, headline, replica.reconnect, stale_since))
+        let remedy = if is_catching_up(view) {
+            WAIT_FOR_LINE
+        } else {
+            replica.reconnect
+        };
+        let finding = Finding::new(severity, kind, replica.name, what, remedy);
+        Some(finding.in_short(replica.name, headline, remedy, stale_since))
     })
 }
 
