@@ -144,12 +144,28 @@ pub fn encode_error(text: &str, out: &mut Vec<u8>) {
 /// # Panics
 /// If the message is 4 GiB or larger, which is a bug in the caller.
 pub fn encode_talk(layer: u8, message: &[u8], out: &mut Vec<u8>) {
-    out.reserve(FRAME_HEADER_BYTES + 1 + message.len());
+    encode_talk_with(layer, message.len(), out, |out| {
+        out.extend_from_slice(message)
+    });
+}
+
+/// Like [`encode_talk`], but `write` appends the message, which saves a copy of it. `size` is an
+/// estimate.
+#[doc(hidden)]
+pub fn encode_talk_with(
+    layer: u8,
+    size: usize,
+    out: &mut Vec<u8>,
+    write: impl FnOnce(&mut Vec<u8>),
+) {
+    out.reserve(FRAME_HEADER_BYTES + 1 + size);
     out.push(kind::LAYER);
-    let length = u32::try_from(message.len() + 1).expect("the length of a message fits in 32 bits");
-    out.extend_from_slice(&length.to_be_bytes());
+    out.extend_from_slice(&[0; size_of::<u32>()]);
+    let start = out.len();
     out.push(layer);
-    out.extend_from_slice(message);
+    write(out);
+    let length = u32::try_from(out.len() - start).expect("the length of a message fits in 32 bits");
+    out[start - size_of::<u32>()..start].copy_from_slice(&length.to_be_bytes());
 }
 
 /// Maximum size of a layer message that is compressed. Compressing a longer one would take more

@@ -121,7 +121,13 @@ impl Context {
         let limit = retransmit_limit(self.config.retransmit_mult, self.table.with_status());
         let mut used = 0;
         let before = out.len();
+        let is_held = self.holds_user_messages();
         let mut queues = [&mut self.intents, &mut self.queries, &mut self.events];
+        let queues = if is_held {
+            &mut queues[..1]
+        } else {
+            &mut queues[..]
+        };
         if events_first {
             queues.reverse();
         }
@@ -194,6 +200,7 @@ impl Context {
 
     /// Queues a user event or query that originates from this node.
     pub(crate) fn queue_ours(&mut self, queue: Queue, message: &[u8]) {
+        self.note_own_message();
         self.queue_with(queue, message, BroadcastQueue::queue_ours);
     }
 
@@ -254,6 +261,13 @@ pub(crate) enum Queue {
 /// The bytes of these messages.
 pub(crate) fn parts(messages: &[Arc<Message>]) -> Vec<&[u8]> {
     messages.iter().map(|message| &***message).collect()
+}
+
+/// Whether these are all Serf's messages, as opposed to statements about members.
+pub(super) fn are_for_users(messages: &[Arc<Message>]) -> bool {
+    messages
+        .iter()
+        .all(|message| message.first() == Some(&kind::USER))
 }
 
 /// The number of bytes that these messages occupy in a packet.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use thane_wire::gossip::digest;
 
 use super::Context;
-use super::queues::bytes_of;
+use super::queues::{are_for_users, bytes_of};
 use crate::gossip::broadcast_queue::Message;
 use crate::membership::capabilities::Capabilities;
 use crate::util::formulas::retransmit_limit;
@@ -150,7 +150,15 @@ impl Context {
             if bytes_of(&packet) > self.packet_room() {
                 continue;
             }
-            self.send_copies(&packet, &receivers, first);
+            if are_for_users(&packet) && self.holds_user_messages() {
+                self.ring.pending.push(packet);
+            } else {
+                self.send_copies(&packet, &receivers, first);
+            }
+        }
+        // The successors still need the packets that wait.
+        if self.ring.has_pending() {
+            return true;
         }
         self.spread
             .knowing

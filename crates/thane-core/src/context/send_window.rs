@@ -1,4 +1,4 @@
-//! Slow start for the layers' gossip.
+//! Slow start for gossip: the layers' updates, user events and queries.
 //!
 //! A node that spreads a burst of updates would fill its own slow line before any test could show that.
 //! Until its line has proven fast, it therefore sends only a *window* of bytes ahead of the last ping that
@@ -19,6 +19,9 @@ const FREE_BYTES_PER_SECOND: f64 = 2000.0;
 const PROMPT: Duration = Duration::from_millis(100);
 /// A ping without an ack is repeated after this long, beyond the usual round trip.
 const PING_TIMEOUT: Duration = Duration::from_millis(300);
+/// The window applies to user events and queries for this long after the application has sent one. That
+/// outlasts its last copy. A member that only relays sends about as much as its line delivers.
+const ORIGIN_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct SendWindow {
@@ -26,6 +29,8 @@ pub(crate) struct SendWindow {
     /// The count of sent bytes that have left the line's queue, and when that was last updated.
     passed: (u64, Time),
     ping: Option<Ping>,
+    /// Until when the window applies to user events and queries.
+    origin_until: Time,
 }
 
 #[derive(Debug)]
@@ -42,6 +47,7 @@ impl Default for SendWindow {
             size: BYTES_AT_START,
             passed: (0, Time::ZERO),
             ping: None,
+            origin_until: Time::ZERO,
         }
     }
 }
@@ -65,6 +71,16 @@ impl Context {
             self.ping_for_window()?;
         }
         Some(size.saturating_sub(in_flight))
+    }
+
+    /// Notes that the application has sent a user event or a query.
+    pub(super) fn note_own_message(&mut self) {
+        self.send_window.origin_until = self.now + ORIGIN_FOR;
+    }
+
+    /// Whether user events and queries must stay in their queues until the window opens.
+    pub(crate) fn holds_user_messages(&mut self) -> bool {
+        self.now < self.send_window.origin_until && self.gossip_allowance() == Some(0)
     }
 
     /// Returns `None` if no member can be pinged, as in a cluster of Serf agents.

@@ -12,11 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane_wire::gossip::kind;
-
 use super::Context;
 use super::line::DELAY_MAX;
-use super::queues::{bytes_of, parts};
+use super::queues::{are_for_users, bytes_of, parts};
 use super::ring::position;
 use super::streams::Stream;
 use crate::gossip::broadcast_queue::Message;
@@ -159,7 +157,7 @@ impl Context {
         let bytes = bytes_of(packet);
         // Applications can send more than any slow line carries. The rate of statements about members is
         // low, and failure detection depends on them.
-        let is_for_users = packet.iter().all(|part| part.first() == Some(&kind::USER));
+        let is_for_users = are_for_users(packet);
         for &id in receivers {
             let is_allowed = if Some(id) != first {
                 !self.withholds_gossip_from(Some(id))

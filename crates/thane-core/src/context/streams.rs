@@ -451,8 +451,12 @@ impl Context {
 
     /// Sends a layer's message on a stream.
     pub(crate) fn write_conversation(&mut self, id: StreamId, layer: u8, message: &[u8]) {
+        self.write_framed(id, encoded(|out| stream::encode_talk(layer, message, out)));
+    }
+
+    /// Like [`Context::write_conversation`], for a message that already has its header.
+    pub(crate) fn write_framed(&mut self, id: StreamId, framed: Vec<u8>) {
         self.rearm(id, self.config.tcp_timeout);
-        let framed = encoded(|out| stream::encode_talk(layer, message, out));
         let (codec, nonce) = self.codec_and_nonce(id, &framed);
         // The label is sent only at the start of a stream.
         let bytes = codec.seal_owned_stream(Role::Acceptor, framed, nonce);

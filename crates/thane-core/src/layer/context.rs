@@ -320,16 +320,37 @@ impl LayerContext<'_> {
     /// Fails if the stream is not open or the message is too long.
     pub fn answer(&mut self, stream: StreamId, message: &[u8]) -> Result<(), Refused> {
         is_short(message)?;
-        if !self
-            .cx
-            .streams
-            .get(&stream)
-            .is_some_and(|open| open.is_conversation_of(self.number) && open.connected)
-        {
-            return Err(Refused::Over);
-        }
+        self.ensure_connected(stream)?;
         self.cx.write_conversation(stream, self.number, message);
         Ok(())
+    }
+
+    /// Like [`LayerContext::answer`], but encodes a message of about `size` bytes straight into the
+    /// stream's buffer.
+    #[cfg(feature = "layers")]
+    pub(crate) fn answer_in_place(
+        &mut self,
+        stream: StreamId,
+        message: &impl thane_wire::wire::Wire,
+        size: usize,
+    ) -> Result<(), Refused> {
+        self.ensure_connected(stream)?;
+        let mut framed = Vec::new();
+        thane_wire::stream::encode_talk_with(self.number, size, &mut framed, |out| {
+            message.write(&mut thane_wire::wire::Writer::rpc(out));
+        });
+        is_short(&framed)?;
+        self.cx.write_framed(stream, framed);
+        Ok(())
+    }
+
+    fn ensure_connected(&self, stream: StreamId) -> Result<(), Refused> {
+        let open = self.cx.streams.get(&stream);
+        if open.is_some_and(|open| open.is_conversation_of(self.number) && open.connected) {
+            Ok(())
+        } else {
+            Err(Refused::Over)
+        }
     }
 
     /// Closes a stream after its last message has been sent. No further event follows.

@@ -101,6 +101,11 @@ impl LayerContext<'_> {
         self.is_spared() || self.cx.starts_slowly() || self.cx.has_queue()
     }
 
+    /// Whether further packets should wait for an ack, because this node's line has not proven fast.
+    pub(crate) fn is_send_window_full(&mut self) -> bool {
+        self.cx.gossip_allowance() == Some(0)
+    }
+
     /// The slow members that this node looks after, or `None` if no line is slow.
     pub(crate) fn wards(&mut self) -> Option<Arc<Wards>> {
         self.cx.wards(self.number)

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use thane::access::{Grant, Kind, OperatorKey, Rules, Scope};
 use thane::testing::{Line, Network};
+use thane::topics::{Delivery, StartAt};
 use thane::{Builder, Coalesce, Node, Profile, Status};
 use thane_test_support::poll_async;
 use tokio::io::{self, AsyncReadExt as _};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::external::Disk;
 use super::status;
@@ -190,6 +191,57 @@ async fn a_slow_member_gets_only_as_many_events_as_its_line_carries() {
     // The queue may still be nearly full from the first seconds. A flood would drop hundreds.
     let dropped = (net.usage("n5") - before).packets_dropped;
     assert!(dropped < 10, "{dropped}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_members_own_burst_of_events_waits_for_its_line() {
+    for profile in [Profile::Lan, Profile::Wan] {
+        let net = Network::new(1);
+        let nodes = cluster(6, |name| builder(&net, name).profile(profile)).await;
+        net.set_line("n5", SLOWEST);
+        // The line needs about half a minute for these.
+        Burst::Events.run(&nodes[5], 2 * SECOND).await;
+        assert_eq!(net.usage("n5").packets_dropped, 0, "{profile:?}");
+
+        let sent = nodes[5].counters().await.user_events;
+        let has_all = async || nodes[0].counters().await.user_events == sent;
+        time_until("all events have arrived", has_all).await;
+        assert_eq!(status(&nodes[0], "n5").await, Some(Status::Alive));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_publisher_on_a_slow_line_sends_each_message_about_once() {
+    const MESSAGES: u32 = 300;
+    const SIZE: usize = 500;
+    let net = Network::new(1);
+    let nodes = cluster(8, |name| builder(&net, name).topics(true)).await;
+    nodes[7]
+        .create_topic("t", [("order", "causal")])
+        .await
+        .unwrap();
+    sleep(10 * SECOND).await;
+    net.set_line("n7", SLOWEST);
+    let before = net.usage("n7");
+    for number in 0..MESSAGES {
+        nodes[7]
+            .topic("t")
+            .publish(noise(number, SIZE))
+            .await
+            .unwrap();
+        sleep(SECOND / 50).await;
+    }
+
+    for node in &nodes {
+        let mut messages = node.topic("t").subscribe(StartAt::Oldest);
+        for _ in 0..MESSAGES {
+            let next = timeout(60 * SECOND, messages.next()).await.unwrap();
+            assert!(matches!(next, Ok(Delivery::Message { .. })), "{next:?}");
+        }
+    }
+    let sent = (net.usage("n7") - before).bytes_sent;
+    let payloads = u64::from(MESSAGES) * SIZE as u64;
+    assert!(sent < 5 * payloads / 2, "{sent}");
 }
 
 #[tokio::test(start_paused = true)]

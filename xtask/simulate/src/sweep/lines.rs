@@ -50,6 +50,8 @@ const BULK: (u32, usize) = (100, 1000);
 /// bulk write has.
 const BURST_RATE: u32 = 80;
 const BURST_SECONDS: u32 = 10;
+/// The size of an event or a topic's message in a burst, and of its header and signature.
+const MESSAGE: (usize, usize) = (100, 150);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
@@ -65,13 +67,17 @@ enum Event {
     StoreBurst,
     /// The shop that has the job does.
     ShopBurst,
+    /// That shop sends user events much faster than its line carries.
+    ShopEvents,
+    /// The same with messages to a topic.
+    ShopTopic,
     /// Another program fills the queue of the shop that has the job. Only `wan` allows for that.
     Download,
     /// Like a download, but the queue overflows.
     Overflow,
 }
 
-const EVENTS: [Event; 11] = [
+const EVENTS: [Event; 13] = [
     Event::Restart,
     Event::VoterRestart,
     Event::Outage,
@@ -81,6 +87,8 @@ const EVENTS: [Event; 11] = [
     Event::BulkKeys,
     Event::StoreBurst,
     Event::ShopBurst,
+    Event::ShopEvents,
+    Event::ShopTopic,
     Event::Download,
     Event::Overflow,
 ];
@@ -274,6 +282,16 @@ impl Run {
             }
             Event::StoreBurst => self.burst(0).await?,
             Event::ShopBurst => self.burst(self.shops.start).await?,
+            Event::ShopEvents => {
+                bytes = self
+                    .send_from_shop(Method::PUT, "/v1/event/fire/sale")
+                    .await?;
+            }
+            Event::ShopTopic => {
+                put(&cluster, "/v1/thane/topics/sales", Vec::new()).await?;
+                let path = "/v1/thane/topics/sales/messages";
+                bytes = self.send_from_shop(Method::POST, path).await?;
+            }
             Event::Download => {
                 let window = (QUEUE_SHARE * self.queue_bytes) as usize;
                 let _download = Download::with_window(&cluster, self.shops.start, window).await?;
@@ -311,6 +329,26 @@ impl Run {
         steadily(SECOND / BURST_RATE, BURST_RATE * BURST_SECONDS, write).await?;
         self.store_keys += keys;
         Ok(())
+    }
+
+    /// Sends a burst of messages from the shop that has the job. Returns the bytes that they need on a
+    /// line.
+    async fn send_from_shop(&self, method: Method, path: &str) -> Result<usize> {
+        let (payload, overhead) = MESSAGE;
+        let send = async |number: u32| {
+            let message = letters(number, payload);
+            write_at(
+                &self.cluster,
+                self.shops.start,
+                method.clone(),
+                path,
+                message,
+            )
+            .await
+        };
+        let count = BURST_RATE * BURST_SECONDS;
+        steadily(SECOND / BURST_RATE, count, send).await?;
+        Ok(count as usize * (payload + overhead))
     }
 
     /// Measures the mean traffic of the shops, in bytes per second.

@@ -103,13 +103,12 @@ impl Topics {
             .shared()
             .flat_map(|(id, topic)| topic.log.gaps().map(move |gap| (*id, gap)));
         for (id, (sender, numbers)) in gaps.take(QUERIED_PUBLISHERS_MAX) {
-            if self.feeds.is_being_fed(
-                &FlowId {
-                    topic: id,
-                    sender: sender.clone(),
-                },
-                cx.now(),
-            ) {
+            let flow = FlowId {
+                topic: id,
+                sender: sender.clone(),
+            };
+            // A publisher on a slow line supplies one member, which the comparisons then find.
+            if self.feeds.is_being_fed(&flow, cx.now()) || cx.has_slow_line(&sender.member) {
                 continue;
             }
             send_parts(

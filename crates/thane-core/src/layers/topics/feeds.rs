@@ -13,6 +13,7 @@
 mod connection;
 mod follow;
 mod heads;
+mod invitations;
 mod lag;
 mod messages;
 mod pace;
@@ -29,6 +30,7 @@ pub(super) use self::follow::Candidate;
 use self::follow::Upstream;
 pub(super) use self::heads::Burst;
 use self::heads::{Announcements, Peers};
+use self::invitations::Invitations;
 pub use self::lag::Lag;
 use self::lag::Positions;
 pub(super) use self::messages::{FlowId, Head, Offerer};
@@ -59,6 +61,7 @@ pub(super) struct Feeds {
     unsent: Rotation<StreamId>,
     /// Members that did not accept a connection, and when to dial them again.
     undialable: BTreeMap<Arc<str>, Time>,
+    invitations: Invitations,
     /// The number of the last request to follow a flow.
     ticket: u64,
     next_tick: Option<Time>,
@@ -147,6 +150,7 @@ impl Topics {
             if let Some(log) = log {
                 self.feeds.choose_source(cx, &id, log);
             }
+            self.feeds.keep_one_follower_if_slow(cx, &id);
             if log.is_none() || self.feeds.is_idle(&id, now) {
                 self.retire_flow(&id);
             }

@@ -400,6 +400,9 @@ impl Topics {
             let part = part_of(&batch, hops, age, room);
             cx.counters().topic_posts_sent += u64::from(matches!(part, Part::Batch { .. }));
             send_parts(cx, by, &[part]);
+            if cx.is_send_window_full() {
+                break;
+            }
         }
     }
 

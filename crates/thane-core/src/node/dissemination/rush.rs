@@ -107,6 +107,9 @@ impl Dissemination {
             if whose == Whose::Ours && cx.is_own_rate_used_up() {
                 break;
             }
+            if cx.holds_user_messages() {
+                break;
+            }
             let mut to = cx.successors().to_vec();
             let random = if cx.ring.has_outsiders {
                 members

@@ -57,6 +57,8 @@ enum Side {
 pub(super) struct Connection {
     pub(super) peer: Arc<str>,
     side: Side,
+    /// Whether the peer had announced a slow line when this member dialed it.
+    was_slow: bool,
     link: Link,
     pub(super) lanes: BTreeMap<u64, Lane>,
     /// The topics that may have another record to send.
@@ -89,6 +91,7 @@ impl Connection {
         Self {
             peer,
             side,
+            was_slow: false,
             link,
             lanes: BTreeMap::new(),
             ready: BTreeSet::new(),
@@ -186,6 +189,12 @@ impl Feeds {
             .filter(|(_, it)| it.side != Side::Source)
     }
 
+    /// The connections that followers have opened.
+    pub(super) fn accepted(&self) -> impl Iterator<Item = &Connection> {
+        let connections = self.connections.values();
+        connections.filter(|it| it.side == Side::Source)
+    }
+
     /// Whether this member has a connection to a source, or may open one.
     pub(crate) fn can_dial(&self, cx: &LayerContext<'_>, source: &str) -> bool {
         let has_failed = self
@@ -216,10 +225,9 @@ impl Feeds {
         });
         let stream = cx.open(source, &hello).ok()?;
         cx.set_idle_timeout(stream, SILENCE_MAX);
-        self.connections.insert(
-            stream,
-            Connection::new(Arc::clone(source), Side::Dialing, link),
-        );
+        let mut connection = Connection::new(Arc::clone(source), Side::Dialing, link);
+        connection.was_slow = cx.has_slow_line(source);
+        self.connections.insert(stream, connection);
         Some(stream)
     }
 
@@ -230,9 +238,10 @@ impl Feeds {
     }
 
     fn accept(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, by: Arc<str>, sequence: u64) {
-        let accepted = self.connections.len() - self.dialed().count();
+        let accepted = self.accepted().count();
         if accepted < CONNECTIONS_MAX && cx.is_live(&by) && !cx.is_impersonation(&by) {
             cx.set_idle_timeout(stream, SILENCE_MAX);
+            self.invitation_accepted(cx, &by);
             self.connections.insert(
                 stream,
                 Connection::new(by, Side::Source, Link::for_bulk(cx.now(), sequence)),
@@ -331,6 +340,8 @@ impl Topics {
         for (&stream, connection) in &mut feeds.connections {
             let silence = now.since(connection.heard_at());
             let is_obsolete = match connection.side {
+                // The handshakes of all followers have probably filled its line. It will invite one again.
+                Side::Dialing if !connection.was_slow && cx.has_slow_line(&connection.peer) => true,
                 Side::Dialing => {
                     let dialing = cx.round_trip_to(&connection.peer) * DIAL_ROUND_TRIPS;
                     silence >= dialing.clamp(DIAL_TIMEOUT, SILENCE_MAX)
@@ -364,11 +375,12 @@ impl Topics {
             else {
                 continue;
             };
-            let message = wire::encode(&Envelope::More(frames));
+            let weight: u64 = frames.frames.iter().map(Frame::weight).sum();
+            let size = weight as usize + wire::SHORT_MESSAGE_BYTES;
             // The node reports a broken stream separately.
-            _ = cx.answer(stream, &message);
+            _ = cx.answer_in_place(stream, &Envelope::More(frames), size);
             self.feeds.unsent.insert(stream);
-            budget = budget.saturating_sub(message.len());
+            budget = budget.saturating_sub(size);
             if budget == 0 {
                 return self.feeds.wake_within(cx, BURST_PAUSE);
             }

@@ -157,6 +157,18 @@ impl Feeds {
         })
     }
 
+    /// Whether a candidate has a slow line, and its messages will arrive through another member.
+    fn is_left_to_relay(&self, cx: &LayerContext<'_>, id: &FlowId, candidate: &Candidate) -> bool {
+        let has_relay = match candidate.offerer {
+            Offerer::LonePublisher => false,
+            Offerer::Publisher => self.is_live(id),
+            _ => self
+                .starved_for(id, cx.now())
+                .is_some_and(|time| time < IDLE_MAX),
+        };
+        has_relay && cx.has_slow_line(&candidate.name)
+    }
+
     /// Stops following without waiting for the source.
     pub(super) fn leave_source(&mut self, id: &FlowId) {
         if let Some(source) = self
@@ -324,6 +336,9 @@ impl Topics {
         let log =
             log_of(&self.by_id, id.topic).filter(|_| self.feeds.can_dial(cx, &candidate.name))?;
         let is_source = self.feeds.source_of(id) == Some(&candidate.name);
+        if !is_source && self.feeds.is_left_to_relay(cx, id, &candidate) {
+            return Some(());
+        }
         let upstream = &mut self.feeds.activate(id, now)?.upstream;
         let numbers = &candidate.numbers;
         upstream.note_announced(numbers.end, now);

@@ -77,6 +77,13 @@ impl Announcements {
         self.rounds_left = ROUNDS;
         is_first
     }
+
+    /// Announces the flow again immediately, as if it had just begun.
+    pub(super) fn restart(&mut self) {
+        self.rounds = 0;
+        self.rounds_left = ROUNDS;
+        self.next_round = Time::ZERO;
+    }
 }
 
 /// The other live members that have topics.
@@ -160,8 +167,12 @@ impl Topics {
             flow.is_own = is_own;
             flow.is_live |= needs_feed && is_automatic;
             flow.pace.last_bytes = cost(batch);
-            if flow.announcements.extend(now) && is_own {
+            let has_begun = flow.announcements.extend(now);
+            if has_begun && is_own {
                 flow.pace.expect_followers(batch.id.first, now);
+            } else if has_begun && cx.requires_identities() && cx.live() <= FOLLOWERS_MAX {
+                // A publisher on a fast line invites the other members itself in this time.
+                flow.announcements.next_round = now + TICK;
             }
         }
 
@@ -172,7 +183,9 @@ impl Topics {
         } else {
             hops
         };
-        if by.is_none() && self.feeds.replace_rumors(&id) {
+        // The offers of a large batch would invite every member at once.
+        let is_invited = is_large && needs_feed && is_automatic && cx.requires_identities();
+        if by.is_none() && (is_invited || self.feeds.replace_rumors(&id)) {
             // Older members must not hold up the publisher. Comparisons supply what they miss.
             if !self.feeds.count_peers(cx).has_older || self.rumors.len() >= OURS_MAX {
                 return None;
@@ -194,6 +207,8 @@ impl Topics {
         let mut heads = Vec::new();
         let mut for_wards = Vec::new();
         let mut begins_flow = false;
+        let mut has_own = false;
+        let awaits_follower = self.feeds.awaits_first_follower();
         let mut gap = TICK;
         for id in flows {
             let Some((flow, log)) = self
@@ -209,9 +224,17 @@ impl Topics {
             if !is_source || due.rounds_left == 0 || now < due.next_round {
                 continue;
             }
+            // Later rounds only repeat the first, and would add to a queue.
+            if due.rounds > 0 && flow.is_own && cx.is_send_window_full() {
+                continue;
+            }
             begins_flow |= flow.is_own && due.rounds == 0;
+            has_own |= flow.is_own;
             due.rounds = due.rounds.saturating_add(1);
-            due.rounds_left -= 1;
+            // The only member that was invited may be down, so the rounds last until the flow is idle.
+            if !(flow.is_own && awaits_follower) {
+                due.rounds_left -= 1;
+            }
             let own_gap = match due.rounds {
                 _ if is_spared => SLOW_GAP,
                 ..ROUNDS => QUICK_GAP,
@@ -244,7 +267,12 @@ impl Topics {
         } else {
             TARGETS
         };
-        for target in cx.choose_capable(count, Capabilities::FEEDS) {
+        let targets = if has_own {
+            self.feeds.choose_invitees(cx, count)
+        } else {
+            cx.choose_capable(count, Capabilities::FEEDS)
+        };
+        for target in targets {
             send_parts(cx, &target, &heads);
         }
         for ward in cx.wards().iter().flat_map(|wards| wards.all()) {

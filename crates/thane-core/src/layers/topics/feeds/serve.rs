@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use thane_wire::wire;
 
@@ -25,6 +26,9 @@ pub(super) const FOLLOWERS_MAX: usize = 16;
 /// a commit of 30 ms at a gigabit per second.
 const CREDIT_BYTES: u64 = 4 << 20;
 const CREDIT_BATCHES: usize = 2048;
+/// A slow source replaces a follower that has been silent for this long. That allows for a follower's
+/// ping every 3 s, behind a queue of 3 s.
+pub(super) const RELAY_SILENCE_MAX: Duration = Duration::from_secs(7);
 
 #[derive(Debug)]
 pub(super) struct Follower {
@@ -132,6 +136,36 @@ impl Feeds {
         Some(follower.ticket)
     }
 
+    /// Sends all followers but one elsewhere if this member's line is slow. The line then carries each
+    /// batch once, and the remaining follower relays it.
+    pub(super) fn keep_one_follower_if_slow(&mut self, cx: &mut LayerContext<'_>, id: &FlowId) {
+        let Some(flow) = self.flows.get(id) else {
+            return;
+        };
+        if flow.followers.len() < 2 || !cx.is_spared() {
+            return;
+        }
+        let fitness = |stream: &StreamId| {
+            let connection = self.connections.get(stream)?;
+            let is_responsive = cx.now().since(connection.heard_at()) < RELAY_SILENCE_MAX;
+            let is_fast = !cx.has_slow_line(&connection.peer);
+            // A newcomer is no further than the relay that it has followed, so it does not displace it.
+            let seniority = Reverse(*stream);
+            Some((
+                is_responsive,
+                is_fast,
+                flow.followers[stream].own,
+                seniority,
+            ))
+        };
+        let mut followers: Vec<_> = flow.followers.keys().copied().collect();
+        followers.sort_by_key(fitness);
+        followers.pop();
+        for stream in followers {
+            self.end_feed(cx, id.clone(), stream, 0);
+        }
+    }
+
     fn end_feed(
         &mut self,
         cx: &LayerContext<'_>,
@@ -232,6 +266,7 @@ impl Topics {
             has_endorsements: false,
         };
         flow.followers.insert(stream, follower);
+        self.feeds.keep_one_follower_if_slow(cx, id);
         Some(())
     }
 
