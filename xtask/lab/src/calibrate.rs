@@ -149,9 +149,9 @@ fn next_victims(rng: &mut SimRng, agents: usize) -> (Vec<usize>, Duration) {
     (victims, rng.span(REST, REST + Duration::from_secs(1)))
 }
 
-/// Smaller differences are tolerated: real agents share a few cores, whereas simulated members need
-/// no CPU time.
-const PROCESSING_SECONDS: f64 = 0.01;
+/// The simulator models timers and the network, but its members need no CPU time. Real agents that share
+/// two cores take up to this much longer to handle the burst of packets and connections after a kill.
+const PROCESSING_SECONDS: f64 = 0.1;
 
 fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
     println!("==> mean times in seconds, with a margin of two standard errors");
@@ -194,7 +194,8 @@ fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
     let mut held = true;
     for (what, real, simulated) in rows {
         let apart = (mean(simulated) / mean(real) - 1.0) * 100.0;
-        held &= apart.abs() <= within || (mean(simulated) - mean(real)).abs() <= PROCESSING_SECONDS;
+        let is_processing = (0.0..=PROCESSING_SECONDS).contains(&(mean(real) - mean(simulated)));
+        held &= apart.abs() <= within || is_processing;
         println!(
             "    {what:40}{:>18}{:>18}{apart:>+10.1} %",
             summary(real),
@@ -215,7 +216,7 @@ fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
         missed(simulated)
     );
     println!(
-        "==> {} (the tolerance is {within} % or {PROCESSING_SECONDS} s), based on {} failures \
+        "==> {} (the tolerance is {within} %, or {PROCESSING_SECONDS} s of CPU time), based on {} failures \
          of each kind and {} events",
         if held { "held" } else { "DID NOT HOLD" },
         real.kills.last.len(),
