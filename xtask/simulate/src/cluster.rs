@@ -260,6 +260,10 @@ impl Cluster {
         Ok(fs::remove_dir_all(&self.hosts[host].data)?)
     }
 
+    pub(crate) fn data_directory(&self, host: usize) -> &Path {
+        &self.hosts[host].data
+    }
+
     /// Runs `thane voters recover` for a stopped voter.
     pub(crate) fn recover(&self, host: usize) -> Result<()> {
         let Host { name, data, .. } = &self.hosts[host];

@@ -3,6 +3,8 @@
 //! The sweep finds what must never happen, but demands progress only after its faults have ended.
 //! These checks cover what must work, or must fail in time, while a fault lasts.
 
+mod cells;
+
 use crate::{
     child,
     cluster::{Cluster, Stop, persist},
@@ -12,7 +14,7 @@ use crate::{
 use anyhow::{Context as _, Result, ensure};
 use http::Method;
 use serde_json::{Value, json};
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{fs, pin::Pin, process::Command, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use xtask::{Outcome, arguments::Arguments, process::target_folder};
 use xtask_workload::{http::Response, voters::VOTERS};
@@ -24,12 +26,16 @@ const SHOP: usize = VOTERS;
 
 type Check = fn(World) -> Pin<Box<dyn Future<Output = Result<()>>>>;
 
-const CHECKS: [(&str, Check); 5] = [
+const CHECKS: [(&str, Check); 9] = [
     ("partition", |world| Box::pin(partition(world))),
     ("cut-off-holder", |world| Box::pin(cut_off_holder(world))),
     ("one-voter-away", |world| Box::pin(one_voter_away(world))),
     ("all-voters-down", |world| Box::pin(all_voters_down(world))),
     ("power-cut", |world| Box::pin(power_cut(world))),
+    ("reverted-voter", |world| Box::pin(reverted_voter(world))),
+    ("connected-cells", |world| Box::pin(cells::connected(world))),
+    ("isolated-cell", |world| Box::pin(cells::isolated(world))),
+    ("new-cell", |world| Box::pin(cells::without_fleet(world))),
 ];
 
 /// Runs every check, each in its own process.
@@ -285,4 +291,41 @@ async fn power_cut(world: World) -> Result<()> {
     cluster.net.heal();
     cluster.start(SHOP).await?;
     voter.await_name(SHOP).await
+}
+
+/// A voter whose disk is reverted as the manual describes loses no write, although it returns to a voter
+/// that has missed that write.
+async fn reverted_voter(world: World) -> Result<()> {
+    let cluster = boot(&world, &with_shops(1)).await?;
+    let shop = Host::of(&cluster, SHOP);
+    let [reverted, outdated, current] = [0, 1, 2];
+    let data = cluster.data_directory(reverted);
+    let image = world.directory.join("image");
+    cluster.stop(reverted, Stop::Terminate).await?;
+    let copy = Command::new("cp").arg("-R").args([data, &image]).status()?;
+    ensure!(copy.success(), "cannot copy the data directory");
+    cluster.start(reverted).await?;
+    sleep(30 * SECOND).await;
+
+    cluster.stop(outdated, Stop::Kill).await?;
+    let write = || shop.must(Method::PUT, "kv/ready", "2");
+    persist("two voters commit a write", write).await?;
+    for voter in [reverted, current] {
+        cluster.stop(voter, Stop::Kill).await?;
+    }
+    cluster.wipe(reverted)?;
+    fs::rename(&image, data)?;
+    fs::remove_file(data.join("order.redb"))?;
+
+    for voter in [reverted, outdated] {
+        cluster.start(voter).await?;
+    }
+    sleep(60 * SECOND).await;
+    shop.time_to_fail(Method::GET, "kv/ready").await?;
+    cluster.start(current).await?;
+    for voter in 0..VOTERS {
+        let voter = Host::of(&cluster, voter);
+        voter.await_text("kv/ready?raw", "2").await?;
+    }
+    Ok(())
 }

@@ -17,7 +17,7 @@ use tokio::{
     task::{JoinHandle, JoinSet},
     time::{Instant, sleep, sleep_until, timeout_at},
 };
-use xtask_workload::agents::Agent;
+use xtask_workload::{agents::Agent, voters::VOTERS};
 
 pub(crate) const WAN: &str = "-profile=wan";
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -32,6 +32,21 @@ pub(crate) fn with_shops(count: usize) -> Plan {
 pub(crate) async fn boot(world: &World, plan: &Plan) -> Result<Arc<Cluster>> {
     let cluster = Cluster::init(world, plan)?;
     cluster.boot(cluster.size()).await?;
+    Ok(cluster)
+}
+
+/// Starts a data center, and five sites that are a cell each.
+pub(crate) async fn boot_fleet(world: &World) -> Result<Arc<Cluster>> {
+    let plan = Plan {
+        has_cells: true,
+        ..with_shops(5).flag(WAN)
+    };
+    let cluster = Cluster::init(world, &plan)?;
+    cluster.boot(VOTERS).await?;
+    for site in VOTERS..cluster.size() {
+        cluster.start(site).await?;
+        sleep(SECOND / 7).await;
+    }
     Ok(cluster)
 }
 

@@ -7,8 +7,9 @@ use super::{
 use crate::{
     cluster::{Cluster, Plan, Stop, persist},
     shops::{
-        Download, Job, SECOND, WAN, boot, count_failures, idle, letters, publish_steadily, put,
-        steadily, traffic, wait_for_store, watch, watch_all, with_shops, write,
+        Download, Job, SECOND, WAN, boot, boot_fleet, count_failures, idle, letters,
+        publish_steadily, put, steadily, traffic, wait_for_store, watch, watch_all, with_shops,
+        write,
     },
     world::World,
 };
@@ -240,21 +241,6 @@ async fn idle_rate(cluster: &Arc<Cluster>) -> Result<f64> {
     sleep(120 * SECOND).await;
     let bytes = traffic(cluster, VOTERS..cluster.size(), idle(WINDOW)).await?;
     Ok(bytes / WINDOW.as_secs_f64())
-}
-
-/// Starts a data center, and five sites that are a cell each.
-async fn boot_fleet(world: &World) -> Result<Arc<Cluster>> {
-    let plan = Plan {
-        has_cells: true,
-        ..with_shops(5).flag(WAN)
-    };
-    let cluster = Cluster::init(world, &plan)?;
-    cluster.boot(VOTERS).await?;
-    for site in VOTERS..cluster.size() {
-        cluster.start(site).await?;
-        sleep(SECOND / 7).await;
-    }
-    Ok(cluster)
 }
 
 /// The number of writes whose mean cost is measured.

@@ -33,6 +33,8 @@ const EVENTS_PER_SEED: usize = 3;
 const EVENT_TIME: Duration = Duration::from_secs(40);
 /// The time in which traffic must return to idle, in addition to the time that the data needs.
 const RECOVERY: Duration = Duration::from_secs(60);
+/// Another shop may fetch the events that it has missed only with its next state exchange.
+const EXCHANGE_WAIT: Duration = Duration::from_secs(120);
 /// The time over which traffic is measured.
 const WINDOW: Duration = Duration::from_secs(60);
 /// Traffic counts as idle up to this multiple of the first measurement. Chance alone can double it,
@@ -286,6 +288,7 @@ impl Run {
                 bytes = self
                     .send_from_shop(Method::PUT, "/v1/event/fire/sale")
                     .await?;
+                sleep(EXCHANGE_WAIT).await;
             }
             Event::ShopTopic => {
                 put(&cluster, "/v1/thane/topics/sales", Vec::new()).await?;
