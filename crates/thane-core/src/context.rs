@@ -27,10 +27,6 @@ pub(crate) mod recent_intents;
 pub(crate) mod ring;
 pub(crate) mod search;
 pub(crate) mod send_rate;
-#[cfg_attr(
-    not(feature = "layers"),
-    expect(dead_code, reason = "only the built-in layers spread rumors")
-)]
 pub(crate) mod send_window;
 #[cfg_attr(
     not(feature = "layers"),

@@ -145,7 +145,7 @@ pub fn encode_error(text: &str, out: &mut Vec<u8>) {
 /// If the message is 4 GiB or larger, which is a bug in the caller.
 pub fn encode_talk(layer: u8, message: &[u8], out: &mut Vec<u8>) {
     encode_talk_with(layer, message.len(), out, |out| {
-        out.extend_from_slice(message)
+        out.extend_from_slice(message);
     });
 }
 

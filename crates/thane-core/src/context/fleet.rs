@@ -52,6 +52,8 @@ pub(crate) struct Fleet {
     pub(crate) records_digest: u64,
     /// Whether this member has a working subscription at another cell.
     pub(crate) has_subscription: bool,
+    /// Since when none of this member's subscriptions has worked, once that counts as an outage.
+    pub(crate) lost_since: Option<Time>,
     /// The stream that failed last, and why.
     pub(crate) last_fault: Option<(StreamId, StreamFault)>,
 }

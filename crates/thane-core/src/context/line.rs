@@ -50,6 +50,8 @@ pub(crate) struct Line {
     pub(crate) queued_tests: u32,
     /// The queueing delay that a test last found, and when.
     pub(crate) last_queue: Option<(Duration, Time)>,
+    /// When a layer last found all its receivers held up. The node cannot measure what its streams send.
+    pub(crate) last_backlog: Option<Time>,
 }
 
 #[derive(Debug)]

@@ -126,12 +126,22 @@ impl Context {
     /// slow. Each carries all members, so they would mostly repeat each other.
     pub(crate) fn defers_state_exchange(&self) -> bool {
         let is_limited = self.is_own_line_slow() || self.is_line_delayed() || self.starts_slowly();
-        let is_running = |stream: &Stream| {
+        is_limited && self.state_exchanges().next().is_some()
+    }
+
+    /// Whether a comparison that a peer has just begun should be turned away for the same reason.
+    pub(crate) fn turns_away_comparison(&self) -> bool {
+        self.is_own_line_slow() && self.state_exchanges().nth(1).is_some()
+    }
+
+    /// The state exchanges that are using this node's line, whichever side has begun them.
+    fn state_exchanges(&self) -> impl Iterator<Item = &Stream> {
+        self.streams.values().filter(|stream| {
             // An old exchange that has not connected is probably with a host that is down.
             let may_progress = stream.connected || self.now.since(stream.begun) < DELAY_MAX;
-            may_progress && stream.purpose.exchanges_state()
-        };
-        is_limited && self.streams.values().any(is_running)
+            let is_comparison = stream.talk.is_some_and(|talk| talk.layer == 0);
+            may_progress && (stream.purpose.exchanges_state() || is_comparison)
+        })
     }
 
     /// Whether the line to this member is slow at either end.

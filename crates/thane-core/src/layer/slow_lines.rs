@@ -101,6 +101,13 @@ impl LayerContext<'_> {
         self.is_spared() || self.cx.starts_slowly() || self.cx.has_queue()
     }
 
+    /// Reports that several streams are moving slowly, so that a test shows whether they fill this node's
+    /// line.
+    pub(crate) fn suspect_own_line(&mut self) {
+        self.cx.line.last_backlog = Some(self.now());
+        self.cx.test_line();
+    }
+
     /// Whether further packets should wait for an ack, because this node's line has not proven fast.
     pub(crate) fn is_send_window_full(&mut self) -> bool {
         self.cx.gossip_allowance() == Some(0)

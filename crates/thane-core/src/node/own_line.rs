@@ -63,6 +63,9 @@ pub struct LineReport {
     pub is_slow: bool,
     /// The delay that the traffic of other programs has caused within the last five minutes.
     pub foreign_queue: Option<Duration>,
+    /// For how long this node has had no contact with other cells. Only the member that holds a site's
+    /// subscriptions finds that out.
+    pub fleet_lost_for: Option<Duration>,
 }
 
 impl OwnLine {
@@ -133,6 +136,7 @@ impl Node {
         LineReport {
             is_slow: self.cx.is_own_line_slow(),
             foreign_queue: foreign_queue.map(|(delay, _)| delay),
+            fleet_lost_for: self.cx.fleet.lost_since.map(|at| self.cx.now.since(at)),
         }
     }
 
@@ -169,7 +173,8 @@ impl Node {
             line.foreign_queue = cx.line.last_queue;
         }
 
-        let is_filled = has_queue && line.rate >= BUSY_RATE && !line.is_fast;
+        let is_busy = line.rate >= BUSY_RATE || cx.line.last_backlog.is_some_and(is_recent);
+        let is_filled = has_queue && is_busy && !line.is_fast;
         if is_filled && !self.layers.is_empty() {
             line.slow_until = cx.now + SLOW_FOR * (1 << line.doublings);
         } else if line.is_fast && !cx.is_line_delayed() {

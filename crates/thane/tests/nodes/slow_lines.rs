@@ -199,12 +199,13 @@ async fn a_members_own_burst_of_events_waits_for_its_line() {
         let net = Network::new(1);
         let nodes = cluster(6, |name| builder(&net, name).profile(profile)).await;
         net.set_line("n5", SLOWEST);
-        // The line needs about half a minute for these.
-        Burst::Events.run(&nodes[5], 2 * SECOND).await;
+        Burst::Events.run(&nodes[5], SECOND).await;
         assert_eq!(net.usage("n5").packets_dropped, 0, "{profile:?}");
+        // These are more than a comparison could repair, because members remember only 512.
+        Burst::Events.run(&nodes[5], 10 * SECOND).await;
 
-        let sent = nodes[5].counters().await.user_events;
-        let has_all = async || nodes[0].counters().await.user_events == sent;
+        let sent = nodes[5].counters().await.user_events_delivered;
+        let has_all = async || nodes[0].counters().await.user_events_delivered == sent;
         time_until("all events have arrived", has_all).await;
         assert_eq!(status(&nodes[0], "n5").await, Some(Status::Alive));
     }
@@ -242,6 +243,30 @@ async fn a_publisher_on_a_slow_line_sends_each_message_about_once() {
     let sent = (net.usage("n7") - before).bytes_sent;
     let payloads = u64::from(MESSAGES) * SIZE as u64;
     assert!(sent < 5 * payloads / 2, "{sent}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_that_is_published_at_once_crosses_a_slow_line_about_once() {
+    const MESSAGES: u32 = 300;
+    const SIZE: usize = 1000;
+    let net = Network::new(1);
+    let with_topics = |name: &str| builder(&net, name).profile(Profile::Wan).topics(true);
+    let nodes = cluster(5, with_topics).await;
+    let created = nodes[4].create_topic("t", [("order", "sender")]);
+    created.await.unwrap();
+    sleep(30 * SECOND).await;
+    net.set_line("n4", SLOWEST);
+    let payloads = (0..MESSAGES).map(|number| noise(number, SIZE).into());
+    nodes[4].topic("t").publish_all(payloads).await.unwrap();
+
+    let began = Instant::now();
+    let mut messages = nodes[0].topic("t").subscribe(StartAt::Oldest);
+    for _ in 0..MESSAGES {
+        let next = messages.next().await;
+        assert!(matches!(next, Ok(Delivery::Message { .. })), "{next:?}");
+    }
+    // The line carries one copy in 40 s.
+    assert!(began.elapsed() < 70 * SECOND, "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

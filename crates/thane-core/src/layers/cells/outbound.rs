@@ -224,7 +224,10 @@ impl Obstacle {
         if is_running {
             return reason;
         }
-        format!("{reason}; if the cell is permanently gone, run 'thane cells remove {cell}'")
+        format!(
+            "{reason}; check the line to that cell, or if the cell is permanently gone, run 'thane \
+             cells remove {cell}'"
+        )
     }
 }
 

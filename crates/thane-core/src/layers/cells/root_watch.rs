@@ -80,7 +80,7 @@ impl Cells {
         let watch = &mut self.root_watch;
         if !self.placement.is_writer() || !cx.is_alive() || cx.now().since(watch.listed) > MEMORY {
             *watch = RootWatch::default();
-            return self.subscriptions.retain(cx, &[]);
+            return self.subscriptions.hand_over(cx);
         }
         watch.turn = watch.turn.wrapping_add(1);
         if wants_subscriptions(cx) {
@@ -128,6 +128,7 @@ impl Cells {
         for addr in sources {
             self.visit_source(cx, addr);
         }
+        self.subscriptions.review_service(cx);
         let period = if self.subscriptions.is_refused() {
             period(cx)
         } else {

@@ -7,12 +7,14 @@
 //! behaves like any other.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::federation::{HOT_PERIOD, is_line_taken};
 use super::messages::{Intent, Message, Opener};
 use super::{Cells, directory, set_timer, store, timer};
+use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::LayerContext;
 use crate::layers::kv::{self, Digests};
@@ -26,11 +28,25 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(150);
 const RESPONSE_TIME_MIN: Duration = Duration::from_secs(2);
 /// After this many consecutive refusals, every contact of a root has had its chance.
 const REFUSALS_MAX: u32 = 8;
+/// Time without a working subscription that counts as an outage. A new subscription takes less, even if
+/// its source has restarted and the line has a queue.
+const OUTAGE_MIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     all: BTreeMap<SocketAddr, Subscription>,
     refusals: u32,
+    service: Service,
+}
+
+/// Whether any subscription works.
+#[derive(Debug, Default, Clone, Copy)]
+enum Service {
+    /// None has worked yet, or this member no longer subscribes.
+    #[default]
+    Unused,
+    Working,
+    InterruptedSince(Time),
 }
 
 #[derive(Debug)]
@@ -141,6 +157,43 @@ impl Subscriptions {
         self.is_served(cx.now()) || listed.unwrap_or_else(|| wants_subscriptions(cx))
     }
 
+    /// Reports the beginning and the end of an outage. Nothing else would show that a site's line was down,
+    /// because no probe crosses it.
+    pub(super) fn review_service(&mut self, cx: &mut LayerContext<'_>) {
+        let now = cx.now();
+        self.service = match self.service {
+            _ if self.is_served(now) => Service::Working,
+            _ if self.is_refused() => Service::Unused,
+            Service::Working => Service::InterruptedSince(now),
+            unchanged => unchanged,
+        };
+        let lost_since = match self.service {
+            Service::InterruptedSince(at) if now.since(at) >= OUTAGE_MIN => Some(at),
+            _ => None,
+        };
+        match (
+            mem::replace(&mut cx.fleet().lost_since, lost_since),
+            lost_since,
+        ) {
+            (None, Some(_)) => cx.notice(Level::Warn, "fleet_lost", || {
+                "this cell has lost contact with its seed's cell; check the line between them"
+                    .to_owned()
+            }),
+            (Some(at), None) => cx.notice(Level::Info, "fleet_regained", || {
+                let seconds = now.since(at).as_secs();
+                format!("this cell is in contact with its seed's cell again, after {seconds} s")
+            }),
+            _ => {}
+        }
+    }
+
+    /// Ends all subscriptions that are not busy, because another member holds them now.
+    pub(super) fn hand_over(&mut self, cx: &mut LayerContext<'_>) {
+        self.retain(cx, &[]);
+        self.service = Service::Unused;
+        cx.fleet().lost_since = None;
+    }
+
     /// Ends the subscriptions at all other addresses.
     pub(super) fn retain(&mut self, cx: &mut LayerContext<'_>, wanted: &[SocketAddr]) {
         self.all.retain(|addr, it| {
@@ -238,6 +291,7 @@ impl Cells {
             self.ask_source(cx, addr);
         }
         cx.fleet().has_subscription = self.subscriptions.is_served(cx.now());
+        self.subscriptions.review_service(cx);
         if !self.subscriptions.all.is_empty() {
             set_timer(cx, timer::SUBSCRIPTIONS, HOT_PERIOD);
         }
@@ -269,7 +323,7 @@ impl Cells {
                 }),
                 Some((ours, at)),
             ) => {
-                let is_new = std::mem::replace(&mut subscription.records, records).is_none();
+                let is_new = mem::replace(&mut subscription.records, records).is_none();
                 subscription.asked = None;
                 subscription.response_time = cx.now().since(at);
                 let opener = subscription.opener();

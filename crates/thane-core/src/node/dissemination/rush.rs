@@ -103,8 +103,9 @@ impl Dissemination {
         let mut sends = 0;
         let room = cx.packet_room();
         for _ in 0..PACKETS_MAX {
-            // The application then waits for this node's line. Other members' messages have other ways.
-            if whose == Whose::Ours && cx.is_own_rate_used_up() {
+            // A packet beyond the rate is dropped, and no other member has this node's own messages yet.
+            // The application then waits for the line.
+            if cx.queue_of(queue).ours() > 0 && cx.is_own_rate_used_up() {
                 break;
             }
             if cx.holds_user_messages() {

@@ -61,6 +61,9 @@ impl Node {
                 .layers
                 .talk(&mut self.cx, layer, id, Talk::Said(message));
         }
+        if begins && self.cx.turns_away_comparison() {
+            return self.end_conversation(id);
+        }
         let turn = match Turn::decode(message) {
             Ok(turn) if turns <= TURNS_MAX => turn,
             Ok(_) => return self.conversation_failed(id, ExchangeError::Unexpected),

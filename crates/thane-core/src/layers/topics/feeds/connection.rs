@@ -29,6 +29,9 @@ const SENDING_BYTES_MAX: usize = 2 << 20;
 /// Maximum size of the unfinished records from a peer, and of the items that wait for it. A
 /// peer that respects [`SENDING_BYTES_MAX`] stays well below it.
 const BUFFERED_BYTES_MAX: usize = 8 << 20;
+/// A member on a slow line closes the connection of a former follower that is still owed more than this.
+/// Finishing less is cheaper than a new handshake.
+const ABANDONED_BYTES_MAX: usize = 4096;
 /// Maximum number of bytes sent during one input. Probes and Raft run before the rest.
 const BURST_BYTES_MAX: usize = 2 << 20;
 /// The pause before the rest. A timer without a delay would fire within the same input.
@@ -336,6 +339,9 @@ impl Topics {
             .values()
             .filter_map(|flow| flow.upstream.stream())
             .collect();
+        let followers = feeds.flows.values().flat_map(|flow| flow.followers.keys());
+        let is_spared = cx.is_spared();
+        let followed: BTreeSet<_> = followers.filter(|_| is_spared).copied().collect();
         let mut obsolete = Vec::new();
         for (&stream, connection) in &mut feeds.connections {
             let silence = now.since(connection.heard_at());
@@ -347,7 +353,11 @@ impl Topics {
                     silence >= dialing.clamp(DIAL_TIMEOUT, SILENCE_MAX)
                 }
                 Side::Follower => silence >= SILENCE_MAX || !used.contains(&stream),
-                Side::Source => silence >= SILENCE_MAX,
+                Side::Source => {
+                    // The rest of its records would keep the relay waiting.
+                    let is_wasted = is_spared && connection.sending_bytes > ABANDONED_BYTES_MAX;
+                    silence >= SILENCE_MAX || is_wasted && !followed.contains(&stream)
+                }
             };
             if is_obsolete {
                 obsolete.push(stream);

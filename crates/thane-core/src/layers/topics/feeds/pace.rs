@@ -217,6 +217,21 @@ impl Feeds {
         followers
     }
 
+    /// Whether a flow has several followers, and all take its backlog at a trickle. They then probably share
+    /// a slow line, which can only be this member's.
+    pub(super) fn are_all_held_up(&self, id: &FlowId, now: Time) -> bool {
+        let Some(flow) = self.flows.get(id).filter(|flow| flow.followers.len() > 1) else {
+            return false;
+        };
+        flow.followers.iter().all(|(stream, follower)| {
+            let connection = self.connections.get(stream);
+            let lane = connection.and_then(|it| it.lanes.get(&id.topic));
+            let meter = lane.map(|lane| lane.meter.at(now));
+            let is_slow = meter.is_some_and(|it| it.busy >= EVIDENCE && it.rate() < RATE_MIN);
+            is_slow && follower.has_backlog()
+        })
+    }
+
     pub(super) fn slowest(&mut self, cx: &LayerContext<'_>, id: &FlowId) -> Option<Slowest> {
         let peers = self.count_peers(cx).with_feeds;
         let followers = self.awaited_followers(cx, id);

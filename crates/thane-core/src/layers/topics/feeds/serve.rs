@@ -26,6 +26,8 @@ pub(super) const FOLLOWERS_MAX: usize = 16;
 /// a commit of 30 ms at a gigabit per second.
 const CREDIT_BYTES: u64 = 4 << 20;
 const CREDIT_BATCHES: usize = 2048;
+/// Fewer unconfirmed bytes than this may only be waiting for the follower's next report.
+const BACKLOG_BYTES_MIN: u64 = 4096;
 /// A slow source replaces a follower that has been silent for this long. That allows for a follower's
 /// ping every 3 s, behind a queue of 3 s.
 pub(super) const RELAY_SILENCE_MAX: Duration = Duration::from_secs(7);
@@ -72,6 +74,10 @@ impl Room {
 impl Follower {
     fn has_credit(&self) -> bool {
         self.unconfirmed_bytes < CREDIT_BYTES && self.unconfirmed.len() < CREDIT_BATCHES
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        self.unconfirmed_bytes >= BACKLOG_BYTES_MIN
     }
 
     fn spend_credit(&mut self, batch: &MessageBatch) {
@@ -142,7 +148,13 @@ impl Feeds {
         let Some(flow) = self.flows.get(id) else {
             return;
         };
-        if flow.followers.len() < 2 || !cx.is_spared() {
+        if flow.followers.len() < 2 {
+            return;
+        }
+        if !cx.is_spared() {
+            if self.are_all_held_up(id, cx.now()) {
+                cx.suspect_own_line();
+            }
             return;
         }
         let fitness = |stream: &StreamId| {
