@@ -10,7 +10,7 @@ use thane_term::terminal::Style;
 use thane_wire::rpc::{CellEntry, ListCells, RemoveCell};
 
 use super::Command;
-use super::connection::{call, with_connection};
+use super::connection::{call, call_on, connect_to_diagnose, with_connection};
 use super::encoding::{Format, with_format};
 use super::progress::Progress;
 
@@ -41,8 +41,8 @@ pub fn flags() -> FlagSet {
 pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let progress = Progress::start("querying the cells");
-    let cells = call(
-        parsed,
+    let cells = call_on(
+        connect_to_diagnose(parsed)?,
         "listing the cells",
         &ListCells {
             pings: !parsed[CACHED],

@@ -88,7 +88,10 @@ fn silent(view: &View) -> impl Iterator<Item = Finding> {
 /// An error states the problem and, after a semicolon, the fix.
 fn problem_and_fix(reason: &str) -> (&str, &str) {
     let parts = reason.split_once("; ");
-    parts.unwrap_or((reason, "run 'thane doctor' in that cell"))
+    parts.unwrap_or((
+        reason,
+        "check the line to that cell, and run 'thane doctor' on a host there",
+    ))
 }
 
 fn unreachable(view: &View) -> impl Iterator<Item = Finding> {

@@ -58,6 +58,9 @@ const WAIT_FOR_LINE: &str = "This agent's line is full, so it is probably still 
      and do not restart it. If this lasts, the cluster changes faster than the line can carry: \
      write less, or give this site a separate cell.";
 
+const CHECK_SITE_LINE: &str = "This agent cannot reach the other cells. Check the site's line and its \
+     seeds. It catches up automatically.";
+
 const OPERATOR_RECORDS_FULL: &str = "At the limit, no token or policy can be created. Revoke unused tokens, and forget old records \
      with 'thane operator checkpoint'.";
 
@@ -173,6 +176,14 @@ fn is_catching_up(view: &View) -> bool {
     is_line_full(view) && !view.members.iter().any(has_failed)
 }
 
+/// Whether the agent is the only member of its cell, and misses another cell.
+fn is_lone_site(view: &View) -> bool {
+    let diagnosis = &view.diagnosis;
+    let misses_cell =
+        diagnosis.cell.has_fleet == Some(false) || !diagnosis.cells_unreachable.is_empty();
+    misses_cell && view.members.len() == 1
+}
+
 /// Reports the replicas of one agent that are stale or loading.
 pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
     REPLICAS.iter().filter_map(|replica| {
@@ -209,6 +220,8 @@ pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
         let headline = format!("This agent's replica of the {} is {state}", replica.name);
         let remedy = if is_catching_up(view) {
             WAIT_FOR_LINE
+        } else if is_lone_site(view) {
+            CHECK_SITE_LINE
         } else {
             replica.reconnect
         };

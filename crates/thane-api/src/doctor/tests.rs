@@ -104,6 +104,21 @@ fn a_queue_on_the_line_is_a_warning_unless_the_profile_allows_for_it() {
 }
 
 #[test]
+fn a_stale_replica_behind_a_full_line_is_left_to_catch_up() {
+    let remedy = |is_slow| {
+        let values = [
+            ("replica_store", "freshness", "stale"),
+            ("line", "is_slow", is_slow),
+        ];
+        let findings = checks::all(&view("a", ALIVE, &values), &[], &[]);
+        let stale = findings.into_iter().find(|it| it.kind == "kv-stale");
+        stale.unwrap().remedy
+    };
+    assert!(remedy("true").contains("do not restart"));
+    assert!(remedy("false").contains("-retry-join"));
+}
+
+#[test]
 fn waiting_jobs_a_nearly_reached_memory_limit_and_silent_recursors_are_reported() {
     check(&[("lock_waiters", "sync", "3")], &[]);
     check(

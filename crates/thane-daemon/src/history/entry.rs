@@ -23,6 +23,7 @@ pub(super) enum Kind {
     Stalled,
     DiskFailed,
     VoterStopped,
+    FleetLost,
     CutOff,
     // Members.
     Joined,
@@ -66,7 +67,12 @@ impl Kind {
         [Self::CheckCritical, Self::CheckWarning, Self::Maintenance];
 
     /// This agent's own problems, which end with its process.
-    pub(super) const FAULTS: [Self; 3] = [Self::CutOff, Self::DiskFailed, Self::VoterStopped];
+    pub(super) const FAULTS: [Self; 4] = [
+        Self::CutOff,
+        Self::FleetLost,
+        Self::DiskFailed,
+        Self::VoterStopped,
+    ];
 
     /// The changes of an instance's registration.
     pub(super) const DEPLOYS: [Self; 3] = [Self::Registered, Self::Deregistered, Self::Changed];

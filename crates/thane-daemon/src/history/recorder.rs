@@ -335,6 +335,7 @@ impl Recorder {
         if is_slow_tick || count < SLOW_TICKS {
             self.review_members(now).await;
             self.review_voters(now).await;
+            self.review_fleet(now).await;
             self.is_voter = self.node.groups_as_voter().await > 0;
         }
         if self.is_voter {
@@ -515,6 +516,15 @@ impl Recorder {
             voters.sort_unstable();
             self.record_if_new(Kind::Voters, &Subject::part("", &voters.join(", ")), now);
         }
+    }
+
+    async fn review_fleet(&self, now: u64) {
+        if self.node.cells().own().is_none() {
+            return;
+        }
+        let lost_for = self.node.line_report().await.fleet_lost_for;
+        let freshness = lost_for.map(|age| Freshness::Stale { age });
+        self.record_staleness(Kind::FleetLost, &self.own, freshness, now);
     }
 
     fn record_if_new(&self, kind: Kind, subject: &Subject, now: u64) {

@@ -28,6 +28,7 @@ impl Entry {
             | Kind::CheckCritical
             | Kind::NoLeader
             | Kind::CutOff
+            | Kind::FleetLost
             | Kind::DiskFailed
             | Kind::VoterStopped => "error",
             Kind::Restarted if self.state == State::Open && self.addr.is_some() => "error",
@@ -199,6 +200,7 @@ fn sentence(
         Kind::VoterStopped => (" stopped voting", "inactive"),
         Kind::DiskFailed => (" could not write to its disk", "failing"),
         Kind::CutOff => (" lost contact with most voters or members", "cut off"),
+        Kind::FleetLost => (" lost contact with its seed's cell", "cut off"),
         Kind::Joined => (" joined", ""),
         Kind::Left => (" left", ""),
         Kind::Failed => (" failed", "down"),

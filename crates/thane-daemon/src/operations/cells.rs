@@ -19,6 +19,7 @@ pub(super) const PING_MAX: Duration = Duration::from_secs(12);
 impl Operation for ListCells {
     type Output = Vec<CellEntry>;
     const VIEW: View = View::Cells;
+    const IS_FOR_HOST: bool = true;
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {

@@ -53,7 +53,7 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
     {
         return format!(
             "the voters {} have not joined yet, and all are required for the first start. Voters \
-             are listed by member name; the current members are {}",
+             are listed by member name, and must be in this cell; the current members are {}",
             strangers.join(", "),
             known.join(", ")
         );

@@ -56,7 +56,7 @@ pub(crate) fn call_failed(error: CallError, member: &str, command: &str) -> Erro
         )),
         CallError::NotSent(_) => Error::not_found(format!(
             "{member:?} is not a live Thane member of this cell; check its name and status with \
-             'thane members'"
+             'thane members'. For a member of another cell, run the command on its host"
         )),
         error => error.into(),
     }
