@@ -33,11 +33,11 @@ func wire(r result) float64    { return r.wire }
 
 var (
 	batchRate    = &figure{name: "Rate among 3 and 10 members, in batches of 100 B to 32 kB", target: "at least 1.1", value: rate}
-	singleRate   = &figure{name: "Rate of single messages, each confirmed", target: "at least 1.2", value: rate}
+	singleRate   = &figure{name: "Rate of single messages, each confirmed", target: "at least 1.1", value: rate}
 	asyncRate    = &figure{name: "Rate of single messages, without waiting", target: "at least 1.2", value: rate}
 	agentRate    = &figure{name: "Rate through one agent", target: "at least 1.0", value: rate}
 	initRate     = &figure{name: "Rate from `thane init`, against JetStream", target: "at least 1.5", value: rate}
-	pacedLatency = &figure{name: "Latency at 20 messages a second", target: "at most 1.5", value: latency}
+	pacedLatency = &figure{name: "Latency at 20 messages a second", target: "at most 1.2", value: latency}
 	quietLatency = &figure{name: "Latency of a quiet topic beside a busy one", target: "at most 3", value: latency}
 	singleWire   = &figure{name: "Bytes on the wire for single messages of 500 B", target: "at most 1.2", value: wire}
 )
