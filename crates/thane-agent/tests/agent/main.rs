@@ -44,6 +44,7 @@ mod identity;
 mod ipv6;
 mod key_spaces;
 mod kv;
+mod limits;
 mod listeners;
 mod locks;
 #[cfg(target_os = "linux")]

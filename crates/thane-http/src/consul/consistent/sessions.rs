@@ -5,11 +5,15 @@ mod checks;
 use std::time::Duration;
 
 use axum::Router;
+use axum::http::StatusCode;
 use axum::routing::{get, put};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use thane::access::{Kind, Need, Principal};
-use thane::consistent::{ConsistentStore, OnEnd, Part, Scope, Session, SessionId, Why};
+use thane::consistent::limits::{CHECKS_MAX, LEASE_MS_MAX, NAME_BYTES_MAX, SESSIONS_MAX};
+use thane::consistent::{
+    ConsistentError, ConsistentStore, OnEnd, Part, Scope, Session, SessionId, Why,
+};
 use thane_config::duration;
 
 pub(in crate::consul) use self::checks::watch_checks;
@@ -180,8 +184,9 @@ async fn create(
         None => Ok(()),
     };
     verify()?;
+    ensure_within_limits(&session)?;
     let kv = keys_to_write(&api, place).await?;
-    let id = kv.open_session(session.clone()).await.map_err(undecided)?;
+    let id = kv.open_session(session.clone()).await.map_err(not_opened)?;
     // Verify again: a check may have failed before the session existed, when the watcher had no
     // session to invalidate.
     if let Err(error) = verify() {
@@ -241,6 +246,38 @@ async fn requested(api: &Api, principal: &Principal, fields: &Fields) -> Result<
         checks,
         ..Session::default()
     })
+}
+
+/// Names the limit that a session exceeds. The voters would only report that it is invalid.
+fn ensure_within_limits(session: &Session) -> Result<(), ApiError> {
+    let Session { name, checks, .. } = session;
+    let problem = if session.lock_delay_ms > LEASE_MS_MAX {
+        format!("LockDelay must be at most {}h", LEASE_MS_MAX / 3_600_000)
+    } else if checks.len() > CHECKS_MAX {
+        format!(
+            "it has {} checks, but the maximum is {CHECKS_MAX}",
+            checks.len()
+        )
+    } else if name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+        format!("Name must have at most {NAME_BYTES_MAX} bytes, and no control characters")
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::bad_request(format!("Invalid session: {problem}")))
+}
+
+/// Sessions have their own limit, so deleting keys does not make room for one.
+fn not_opened(error: ConsistentError) -> ApiError {
+    match error.refusal() {
+        Some(Why::Full) => ApiError::new(
+            StatusCode::INSUFFICIENT_STORAGE,
+            format!(
+                "The cluster has reached the limit of {SESSIONS_MAX} sessions: destroy unused \
+                 ones, and give new ones a TTL"
+            ),
+        ),
+        _ => undecided(error),
+    }
 }
 
 async fn destroy(
