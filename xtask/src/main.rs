@@ -141,7 +141,7 @@ Usage: cargo xtask TASK [OPTIONS]
            rate, query, kills, members. Requires root or unprivileged user namespaces.
              --agents N          measure only clusters of this size
              --rounds N          number of measurements per cluster
-             --clusters LIST     any of serf,thane,mixed (all)
+             --clusters LIST     any of serf,thane,mixed, and init for a cluster from `thane init` (the first three)
              --out DIR           directory for results.json and page.html (target/bench)
              --program PATH      use this binary instead of the release build
 
@@ -234,6 +234,7 @@ Usage: cargo xtask TASK [OPTIONS]
              --repeats N         number of times each pause and blackout is tried (3)
              --idle N            seconds during which idle traffic is measured (30)
              --seed N            seed for the choice of members (1)
+             --init              give Thane the files from `thane init` instead of its default settings
              --program PATH      use this binary instead of the release build
 
   bench detection haproxy

@@ -67,6 +67,8 @@ pub(crate) struct Herd {
     /// Events that have been read but not taken yet.
     kept: Vec<News>,
     extra: Option<Extra>,
+    /// The token that the agents require from clients.
+    token: Option<String>,
 }
 
 /// Where agents run.
@@ -200,6 +202,7 @@ impl Herd {
             logs,
             kept: Vec::new(),
             extra,
+            token: None,
         };
         for (agent, program) in programs.iter().enumerate() {
             let started = Instant::now();
@@ -236,6 +239,15 @@ impl Herd {
             thread::sleep(Duration::from_millis(20));
         }
         Ok(())
+    }
+
+    pub(crate) fn with_token(mut self, token: String) -> Self {
+        self.token = Some(token);
+        self
+    }
+
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.token.as_deref()
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -13,6 +13,7 @@ mod costs;
 mod fleet;
 mod herd;
 mod identities;
+mod init;
 mod memory;
 mod namespaces;
 mod order;

@@ -26,10 +26,10 @@ const CONFIG: &str = "agent.json";
 
 /// The voters' extra configuration and data directories, which are removed when this is dropped.
 #[derive(Debug)]
-struct Folders(PathBuf);
+pub(crate) struct Folders(PathBuf);
 
 impl Folders {
-    fn make(of: &str) -> Result<Self> {
+    pub(crate) fn make(of: &str) -> Result<Self> {
         let target = std::path::absolute(crate::process::target_folder())?;
         Self::at(target.join(format!("order-{of}-{}", std::process::id())))
     }
@@ -44,7 +44,11 @@ impl Folders {
         Ok(Self(folder))
     }
 
-    fn of(&self, agent: usize) -> PathBuf {
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub(crate) fn of(&self, agent: usize) -> PathBuf {
         self.0.join(name(agent))
     }
 
@@ -102,15 +106,6 @@ fn partial_from(first: usize, flags: Extra) -> Extra {
         let partial = kept.into_iter().filter(|_| agent >= first);
         flags(agent).into_iter().chain(partial).collect()
     })
-}
-
-/// Returns the operator's token from a directory that `thane init` has written.
-pub(crate) fn token_from_init(files: &Path) -> Result<String> {
-    let environment = fs::read_to_string(files.join("env"))?;
-    let token = environment.split("THANE_TOKEN=").nth(1);
-    let token = token.and_then(|rest| rest.lines().next());
-    let token = token.context("`thane init` wrote no token")?;
-    Ok(token.trim_matches(['"', '\'']).to_owned())
 }
 
 /// Returns the binary to run: the release build, unless a different binary was given.

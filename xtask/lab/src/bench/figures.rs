@@ -13,6 +13,8 @@ pub(super) enum Kind {
     Thane,
     /// Half of each.
     Mixed,
+    /// Thane with the files from `thane init`.
+    Init,
     /// Thane with a gossip key, for `bench identity`.
     Keyed,
     /// Thane with required identities, for the same.
@@ -20,13 +22,17 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 3] = [Self::Serf, Self::Thane, Self::Mixed];
+    /// The kinds with default settings, which the page shows.
+    pub(super) const DEFAULTS: [Self; 3] = [Self::Serf, Self::Thane, Self::Mixed];
+    /// The kinds that `--clusters` accepts.
+    pub(super) const ALL: [Self; 4] = [Self::Serf, Self::Thane, Self::Mixed, Self::Init];
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Serf => "Serf",
             Self::Thane => "Thane",
             Self::Mixed => "mixed",
+            Self::Init => "init",
             Self::Keyed => "keyed",
             Self::Identified => "identified",
         }
@@ -38,8 +44,14 @@ impl Kind {
             .find(|kind| kind.name().eq_ignore_ascii_case(name))
         {
             Some(kind) => Ok(kind),
-            None => bail!("unknown cluster `{name}`; the choices are `serf`, `thane` and `mixed`"),
+            None => bail!(
+                "unknown cluster `{name}`; the choices are `serf`, `thane`, `mixed` and `init`"
+            ),
         }
+    }
+
+    pub(super) fn has_only_thane(self) -> bool {
+        !matches!(self, Self::Serf | Self::Mixed)
     }
 
     /// Where its agents run. Each kind has a separate subnet.
@@ -56,7 +68,7 @@ impl Kind {
     ) -> Vec<&'a Path> {
         let program = |agent: usize| match self {
             Self::Serf => serf,
-            Self::Thane | Self::Keyed | Self::Identified => thane,
+            Self::Thane | Self::Init | Self::Keyed | Self::Identified => thane,
             Self::Mixed => [thane, serf][agent % 2],
         };
         (0..agents).map(program).collect()

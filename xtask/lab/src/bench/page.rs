@@ -56,13 +56,13 @@ fn table(figures: &Figures) -> String {
     let mut out = String::from(
         "<h2>All figures</h2>\n<p>Medians, with the minimum and maximum.</p>\n<table>\n<tr><th>",
     );
-    for kind in Kind::ALL {
+    for kind in Kind::DEFAULTS {
         _ = write!(out, "<th>{}", kind.name());
     }
     out.push_str("<th>Thane/Serf<th>mixed/Serf\n");
     for figure in figures.iter() {
         _ = write!(out, "<tr><td>{} {}", figure.what.part.name(), name(figure));
-        for kind in Kind::ALL {
+        for kind in Kind::DEFAULTS {
             match figure.summary(kind) {
                 Some(it) => {
                     let median = short(it.median);

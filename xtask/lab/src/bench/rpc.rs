@@ -37,9 +37,16 @@ pub(super) struct Arrival {
 }
 
 impl Link {
-    /// Connects to a running agent.
-    pub(super) fn to(ip: Ipv4Addr) -> Result<Self> {
-        Self::open(ip).with_context(|| format!("no agent responds to RPC on {ip}:{PORT}"))
+    /// Connects to a running agent, and authenticates if the herd requires that.
+    pub(super) fn to(herd: &Herd, agent: usize) -> Result<Self> {
+        let ip = herd.place().rpc(agent);
+        let mut link =
+            Self::open(ip).with_context(|| format!("no agent responds to RPC on {ip}:{PORT}"))?;
+        if let Some(token) = herd.token() {
+            let key = token.to_owned();
+            link.ask(&Request::Auth { key })?;
+        }
+        Ok(link)
     }
 
     /// Connects to an agent that may not be listening yet.
@@ -170,7 +177,7 @@ impl Ears {
 
     /// Subscribes to one more agent.
     pub(super) fn listen(&mut self, herd: &Herd, agent: usize, filter: &str) -> Result<()> {
-        let mut link = Link::to(herd.place().rpc(agent))?;
+        let mut link = Link::to(herd, agent)?;
         link.ask(&Request::Stream {
             filter: filter.to_owned(),
             immediate: false,

@@ -9,23 +9,30 @@ const CLUSTER: usize = 26;
 const RATIO: usize = 12;
 
 pub(super) fn table(figures: &Figures) -> String {
+    let is_measured = |kind: &Kind| figures.iter().any(|it| it.summary(*kind).is_some());
+    let kinds: Vec<_> = Kind::ALL.into_iter().filter(is_measured).collect();
+    let compared = || kinds.iter().copied().filter(|kind| *kind != Kind::Serf);
+
     let mut out = String::from("==> medians (minimum to maximum), and their ratios to Serf's\n");
     _ = write!(out, "    {:NAME$}", "");
-    for kind in Kind::ALL {
+    for kind in &kinds {
         _ = write!(out, "{:>CLUSTER$}", kind.name());
     }
-    _ = writeln!(out, "{:>RATIO$}{:>RATIO$}", "Thane/Serf", "mixed/Serf");
+    for kind in compared() {
+        _ = write!(out, "{:>RATIO$}", format!("{}/Serf", kind.name()));
+    }
+    out.push('\n');
     let mut part = None;
     for figure in figures.iter() {
         if part.replace(figure.what.part) != Some(figure.what.part) {
             _ = writeln!(out, "{}", figure.what.part.name());
         }
         _ = write!(out, "    {:NAME$}", name(figure));
-        for kind in Kind::ALL {
+        for &kind in &kinds {
             let summary = figure.summary(kind).map_or_else(|| "-".to_owned(), summary);
             _ = write!(out, "{summary:>CLUSTER$}");
         }
-        for kind in [Kind::Thane, Kind::Mixed] {
+        for kind in compared() {
             let ratio = figure
                 .ratio(kind)
                 .map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));

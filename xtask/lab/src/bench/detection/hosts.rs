@@ -14,7 +14,7 @@ use crate::{
     arguments::Arguments,
     bench::lan::{self, Lan},
     herd::{Herd, What, failed, joined, name},
-    namespaces, order, serf,
+    init, namespaces, order, serf,
 };
 use anyhow::{Context as _, Result, ensure};
 use std::{
@@ -84,6 +84,8 @@ struct Options {
     repeats: usize,
     idle: Duration,
     seed: u64,
+    /// Whether Thane has the files from `thane init` instead of its default settings.
+    is_init: bool,
 }
 
 pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
@@ -93,6 +95,7 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
         repeats: arguments.value("--repeats", 3)?,
         idle: Duration::from_secs(arguments.value("--idle", 30)?),
         seed: arguments.value("--seed", 1)?,
+        is_init: arguments.flag("--init"),
     };
     let program = arguments.value("--program", String::new())?;
     arguments.finish()?;
@@ -126,7 +129,9 @@ fn compare(serf: &Path, thane: &Path, options: Options) -> Result<Outcome> {
         || measure(Product::Thane, thane, options),
     )?;
     report::print_table(&serf, &thane, options);
-    Ok(Outcome::held_if(report::print_targets(&serf, &thane)))
+    Ok(Outcome::held_if(report::print_targets(
+        &serf, &thane, options,
+    )))
 }
 
 /// Runs two measurements at the same time, so that the machine's load affects both equally.
@@ -180,7 +185,12 @@ impl Cluster {
         let lan = Lan::build(number, options.agents)?;
         let has_services = product == Product::Thane;
         let flags = has_services.then(|| discovery::flags(lan)).transpose()?;
-        let mut herd = Herd::start_with(&vec![program; options.agents], lan.place(), None, flags)?;
+        let programs = vec![program; options.agents];
+        let mut herd = if product == Product::Thane && options.is_init {
+            init::start_herd(&programs, lan.place(), flags)?
+        } else {
+            Herd::start_with(&programs, lan.place(), None, flags)?
+        };
         herd.wait_for_all(PATIENCE)?;
         let discovery = has_services.then(|| Discovery::watch(lan, &herd));
         let mut cluster = Self {

@@ -6,6 +6,7 @@ use super::Cost;
 use crate::{
     bench::lan::Lan,
     herd::name,
+    init,
     process::{Killed, output_of},
 };
 use anyhow::{Context as _, Result, ensure};
@@ -145,18 +146,8 @@ impl<'a> Cluster<'a> {
     }
 
     fn init(&mut self) -> Result<()> {
-        let voters: Vec<_> = (0..VOTERS).map(name).collect();
         let files = self.directory.join("init");
-        let mut init = Command::new(self.program);
-        init.args([
-            "init",
-            "-voters",
-            &voters.join(","),
-            "-seeds",
-            &self.seeds().join(","),
-        ]);
-        output_of(init.arg(&files))?;
-        self.token = crate::order::token_from_init(&files)?;
+        self.token = init::write_files(self.program, self.lan.place(), &files)?;
         Ok(write_site_file(&files)?)
     }
 

@@ -41,7 +41,7 @@ pub(in crate::bench) fn measure(cluster: &Cluster, figures: &mut Figures) -> Res
     let ears = Ears::of(herd, "user")?;
     cluster.settle(SETTLE);
     for number in 0..EVENTS {
-        let mut sender = Link::to(herd.place().rpc(number * agents / EVENTS))?;
+        let mut sender = Link::to(herd, number * agents / EVENTS)?;
         thread::sleep(REST + Duration::from_millis(number as u64 * 27));
         let name = format!("event-{number}");
         let event = Request::Event {

@@ -4,6 +4,7 @@ use super::{Cluster, Part};
 use crate::{
     bench::figures::{Figures, Kind, What},
     herd::{Extra, Herd},
+    init,
 };
 use anyhow::{Context as _, Result};
 use std::{path::Path, time::Duration};
@@ -33,7 +34,10 @@ pub(in crate::bench) fn cluster_with(
     extra: Option<Extra>,
     figures: &mut Figures,
 ) -> Result<Cluster> {
-    let mut herd = Herd::start_with(programs, kind.place(), None, extra)?;
+    let mut herd = match kind {
+        Kind::Init => init::start_herd(programs, kind.place(), extra)?,
+        _ => Herd::start_with(programs, kind.place(), None, extra)?,
+    };
     let joined = herd.wait_for_all(PATIENCE)?;
     let took = joined.duration_since(herd.started(1));
     figures.add(ALL_KNOW, programs.len(), kind, took.as_secs_f64());

@@ -2,12 +2,11 @@
 
 use super::{Cluster, Part};
 use crate::bench::{
-    figures::{Figures, Kind, What},
+    figures::{Figures, What},
     rpc::Link,
 };
 use anyhow::{Context as _, Result, bail};
 use std::{
-    net::Ipv4Addr,
     sync::mpsc::{self, Receiver, Sender},
     thread,
     time::{Duration, Instant},
@@ -38,21 +37,20 @@ const SETTLE: Duration = Duration::from_secs(3);
 const REST: Duration = Duration::from_millis(400);
 
 pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
-    if cluster.kind != Kind::Thane {
+    if !cluster.kind.has_only_thane() {
         return Ok(());
     }
-    let place = cluster.herd.place();
     let agents = cluster.herd.len();
     let (teller, told): (Sender<Instant>, Receiver<Instant>) = mpsc::channel();
     for agent in 0..agents {
-        let ip: Ipv4Addr = place.rpc(agent);
+        let link = Link::to(&cluster.herd, agent)?;
         let teller: Sender<Instant> = teller.clone();
         // The thread exits when its agent does.
-        thread::spawn(move || watch(ip, &teller));
+        thread::spawn(move || watch(link, &teller));
     }
     cluster.settle(SETTLE);
     for number in 0..KEYS {
-        let mut writer: Link = Link::to(place.rpc(number * agents / KEYS))?;
+        let mut writer = Link::to(&cluster.herd, number * agents / KEYS)?;
         thread::sleep(REST + Duration::from_millis(number as u64 * 27));
         let key: String = format!("bench/{number}");
         let value: Vec<u8> = vec![b'x'; BYTES];
@@ -80,8 +78,7 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
 }
 
 /// Reports the time at which each key arrives at an agent.
-fn watch(ip: Ipv4Addr, teller: &Sender<Instant>) -> Result<()> {
-    let mut link: Link = Link::to(ip)?;
+fn watch(mut link: Link, teller: &Sender<Instant>) -> Result<()> {
     let mut watch: u64 = 0;
     loop {
         let wait_ns: u64 = WAIT.as_nanos() as u64;

@@ -27,7 +27,7 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
         &[1]
     };
     for agent in asked {
-        let a_second = Link::to(cluster.herd.place().rpc(*agent))?.members_a_second(SPAN)?;
+        let a_second = Link::to(&cluster.herd, *agent)?.members_a_second(SPAN)?;
         figures.add(CALLS, cluster.herd.len(), cluster.kind, a_second);
     }
     Ok(())

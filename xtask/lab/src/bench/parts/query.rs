@@ -32,7 +32,7 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     let agents = cluster.herd.len();
     cluster.settle(SETTLE);
     for number in 0..QUERIES {
-        let mut asker = Link::to(cluster.herd.place().rpc(number * agents / QUERIES))?;
+        let mut asker = Link::to(&cluster.herd, number * agents / QUERIES)?;
         thread::sleep(REST + Duration::from_millis(number as u64 * 27));
         let query = Query {
             name: format!("query-{number}"),

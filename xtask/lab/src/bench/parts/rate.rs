@@ -94,7 +94,7 @@ fn trial(cluster: &Cluster, pace: f64) -> Result<Trial> {
     let agents = cluster.herd.len();
     let name = format!("rate-{pace:.0}");
     let ears = Ears::of(&cluster.herd, "user")?;
-    let mut sender = Link::to(cluster.herd.place().rpc(0))?;
+    let mut sender = Link::to(&cluster.herd, 0)?;
     cluster.settle(SETTLE);
     let since = Instant::now();
     let mut sent = 0;

@@ -3,7 +3,7 @@
 
 use super::{Cluster, Part};
 use crate::bench::{
-    figures::{Figures, Kind, What},
+    figures::{Figures, What},
     rpc::Link,
 };
 use anyhow::{Context as _, Result, bail};
@@ -52,7 +52,7 @@ const RETRY: Duration = Duration::from_millis(20);
 const SETTLE: Duration = Duration::from_secs(3);
 
 pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
-    if cluster.kind != Kind::Thane {
+    if !cluster.kind.has_only_thane() {
         return Ok(());
     }
     let agents: usize = cluster.herd.len();
@@ -86,8 +86,7 @@ fn send(
     count: usize,
     together: usize,
 ) -> Result<Vec<Duration>> {
-    let place = cluster.herd.place();
-    let mut sender: Link = Link::to(place.rpc(from))?;
+    let mut sender = Link::to(&cluster.herd, from)?;
     let settings: [(&str, String); 3] = [
         ("keep", MANY.to_string()),
         ("keep-bytes", (1 << 28).to_string()),
@@ -101,13 +100,12 @@ fn send(
         name: topic.to_owned(),
         settings,
     })?;
-    let readers: Vec<thread::JoinHandle<Result<Instant>>> = (0..cluster.herd.len())
-        .map(|agent: usize| {
-            let ip: std::net::Ipv4Addr = place.rpc(agent);
-            let topic: String = topic.to_owned();
-            thread::spawn(move || read(&mut Link::to(ip)?, &topic, count))
-        })
-        .collect();
+    let mut readers = Vec::new();
+    for agent in 0..cluster.herd.len() {
+        let mut link = Link::to(&cluster.herd, agent)?;
+        let topic = topic.to_owned();
+        readers.push(thread::spawn(move || read(&mut link, &topic, count)));
+    }
     // Wait until all readers know the topic and are waiting.
     thread::sleep(Duration::from_millis(600));
     let since: Instant = Instant::now();

@@ -50,7 +50,8 @@ impl Discovery {
         for agent in 0..lan.hosts {
             let counts = Arc::clone(&counts);
             let news = herd.sender();
-            thread::spawn(move || follow(lan, agent, &counts, &news));
+            let token = herd.token().unwrap_or_default().to_owned();
+            thread::spawn(move || follow(lan, agent, &token, &counts, &news));
         }
         Self { counts }
     }
@@ -75,11 +76,11 @@ impl Discovery {
 }
 
 /// Watches one agent, across its restarts, until the cluster is gone.
-fn follow(lan: Lan, agent: usize, counts: &[AtomicUsize], news: &Sender<News>) {
+fn follow(lan: Lan, agent: usize, token: &str, counts: &[AtomicUsize], news: &Sender<News>) {
     let mut index = 0;
     let mut passing = BTreeSet::new();
     loop {
-        if let Some((next, body)) = query(&socket(lan, agent), index) {
+        if let Some((next, body)) = query(&socket(lan, agent), token, index) {
             let at = Instant::now();
             let current: BTreeSet<String> = (0..lan.hosts)
                 .map(name)
@@ -111,10 +112,11 @@ fn follow(lan: Lan, agent: usize, counts: &[AtomicUsize], news: &Sender<News>) {
 
 /// Sends a blocking query. Returns the new index and the body, or `None` if the agent is not
 /// serving.
-fn query(socket: &str, index: u64) -> Option<(u64, String)> {
+fn query(socket: &str, token: &str, index: u64) -> Option<(u64, String)> {
     let mut stream = UnixStream::connect(socket).ok()?;
     let request = format!(
-        "GET /v1/health/service/web?passing&index={index} HTTP/1.0\r\nHost: localhost\r\n\r\n"
+        "GET /v1/health/service/web?passing&index={index} HTTP/1.0\r\n\
+         Host: localhost\r\nX-Consul-Token: {token}\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).ok()?;
     let mut response = String::new();

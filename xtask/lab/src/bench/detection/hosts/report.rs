@@ -84,12 +84,12 @@ pub(super) fn print_table(serf: &Results, thane: &Results, options: Options) {
 }
 
 /// Returns whether all targets were met.
-pub(super) fn print_targets(serf: &Results, thane: &Results) -> bool {
+pub(super) fn print_targets(serf: &Results, thane: &Results, options: Options) -> bool {
     let ratio =
         thane.median(Loss::Silent, Sign::OutOfDiscovery) / serf.median(Loss::Silent, Sign::Failed);
     let is_brief = |stall| matches!(stall, Stall::Pause(..=5000) | Stall::Blackout(..1000));
     let [ours, serfs] = [thane, serf].map(|results| results.count_alarms(Sign::Failed, |_| true));
-    let targets = [
+    let mut targets = vec![
         (
             format!("a killed process is listed as failed within {KILLED_MS} ms"),
             thane.median(Loss::Killed, Sign::Failed) <= KILLED_MS,
@@ -112,11 +112,14 @@ pub(super) fn print_targets(serf: &Results, thane: &Results) -> bool {
             "pauses of up to 5 s and blackouts under 1 s do not affect discovery".to_owned(),
             thane.count_alarms(Sign::OutOfDiscovery, is_brief) == 0,
         ),
-        (
+    ];
+    // Serf has no voters and no encryption here, so only the default settings compare with it.
+    if !options.is_init {
+        targets.push((
             "an idle agent sends no more than Serf's".to_owned(),
             thane.idle_bytes_per_second <= serf.idle_bytes_per_second,
-        ),
-    ];
+        ));
+    }
     for (target, is_met) in &targets {
         println!(
             "==> {:12} {target}",

@@ -1,24 +1,23 @@
 //! Three voters from `thane init`.
 
 use crate::{
-    herd::Place,
+    herd::{Place, name},
+    init,
     order::{
         Folders, VOTERS,
         http::{self, Http},
         retry,
     },
-    process::{Killed, output_of, tied_to_us},
+    process::{Killed, tied_to_us},
 };
 use anyhow::{Context as _, Result};
 use std::{
     fs,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Stdio,
 };
 use tokio::net::TcpStream;
-
-const NAMES: [&str; VOTERS] = ["a", "b", "c"];
 
 #[derive(Debug)]
 pub(super) struct Voters {
@@ -34,12 +33,10 @@ impl Voters {
         let place = Place::loopback(7);
         let folders = Folders::make("crowd")?;
         let files = folders.0.join("init");
-        let mut init = Command::new(program);
-        init.args(["init", &format!("-voters={}", NAMES.join(","))]);
-        let seeds: Vec<_> = (0..VOTERS).map(|it| place.ip(it).to_string()).collect();
-        output_of(init.arg(format!("-seeds={}", seeds.join(","))).arg(&files))?;
+        let token = init::write_files(program, place, &files)?;
 
-        let start = |(voter, name)| {
+        let start = |voter| {
+            let name = name(voter);
             let ip = place.ip(voter);
             let mut agent = tied_to_us(program);
             agent.args([
@@ -55,11 +52,11 @@ impl Voters {
             agent.stdin(Stdio::null()).stdout(log).stderr(Stdio::null());
             Ok(Some(Killed(agent.spawn()?)))
         };
-        let agents = NAMES.iter().enumerate().map(start).collect::<Result<_>>()?;
+        let agents = (0..VOTERS).map(start).collect::<Result<_>>()?;
         let voters = Self {
             agents,
             place,
-            token: crate::order::token_from_init(&files)?,
+            token,
             folders,
         };
         retry(|| voters.leader()).await?;
