@@ -27,40 +27,54 @@ const SECONDS_PER_MONTH: f64 = 30.0 * 86_400.0;
 struct Row {
     situation: Situation,
     label: &'static str,
-    /// The most that Thane should need on the line, and on the disk.
-    targets: (f64, Option<f64>),
+    /// The most that Thane should need on the line.
+    line_target: Option<f64>,
+    /// The same for the disk, which is only shown if it has a target.
+    disk_target: Option<f64>,
 }
 
-const ROWS: [Row; 6] = [
+const ROWS: [Row; 7] = [
     Row {
         situation: Situation::Idle,
         label: "an idle member (B/s)",
-        targets: (150.0, None),
+        line_target: Some(150.0),
+        disk_target: None,
     },
     Row {
         situation: Situation::Mobile,
         label: "the same, with round trips of 80 to 400 ms (B/s)",
-        targets: (200.0, None),
+        line_target: Some(200.0),
+        disk_target: None,
+    },
+    Row {
+        situation: Situation::WithoutUdp,
+        label: "an idle member on a network without UDP (B/s)",
+        line_target: None,
+        disk_target: None,
     },
     Row {
         situation: Situation::Watcher,
         label: "an idle member that watches a key (B/s)",
-        targets: (350.0, None),
+        line_target: Some(350.0),
+        disk_target: None,
     },
     Row {
         situation: Situation::Gateway,
         label: "an idle site of one gateway (B/s)",
-        targets: (300.0, None),
+        line_target: Some(300.0),
+        disk_target: None,
     },
     Row {
         situation: Situation::Write,
         label: "a write of 100 bytes that reaches everyone (B)",
-        targets: (2000.0, Some(1000.0)),
+        line_target: Some(2000.0),
+        disk_target: Some(1000.0),
     },
     Row {
         situation: Situation::SharedKey,
         label: "a change of a shared key, at each site (B)",
-        targets: (3000.0, None),
+        line_target: Some(3000.0),
+        disk_target: None,
     },
 ];
 
@@ -93,6 +107,7 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     for (tool, package) in [
         ("vde_switch", "vde-switch"),
         ("wirefilter", "vde-wirefilter"),
+        ("nft", "nftables"),
     ] {
         let is_there = process::find(tool).is_some() || serf::install(package)?;
         ensure!(
@@ -151,13 +166,13 @@ fn compare(programs: Programs<'_>, window: Duration) -> Result<Outcome> {
         let costs = costs.into_iter().map(Option::transpose);
         let costs: Vec<_> = costs.collect::<Result<_>>().context(row.label)?;
         let monthly = row.situation.write_period().is_none();
-        has_held &= print_row(row.label, &costs, |it| it.line, row.targets.0, monthly);
-        if let Some(target) = row.targets.1 {
+        has_held &= print_row(row.label, &costs, |it| it.line, row.line_target, monthly);
+        if row.disk_target.is_some() {
             has_held &= print_row(
                 "the same, on the disk (B)",
                 &costs,
                 |it| it.disk,
-                target,
+                row.disk_target,
                 false,
             );
         }
@@ -170,21 +185,21 @@ fn print_row(
     label: &str,
     costs: &[Option<Cost>],
     figure: fn(Cost) -> f64,
-    target: f64,
+    target: Option<f64>,
     is_rate: bool,
 ) -> bool {
     let mut text = format!("{label:52}");
-    for cost in costs {
-        let shown = cost.map_or_else(|| "-".to_owned(), |it| format!("{:.0}", figure(it)));
+    let figures = costs.iter().map(|cost| cost.map(figure));
+    for number in figures.chain([target]) {
+        let shown = number.map_or_else(|| "-".to_owned(), |it| format!("{it:.0}"));
         _ = write!(text, "{shown:>9}");
     }
-    _ = write!(text, "{target:>9}");
     let thane = figure(costs[0].unwrap_or_default());
     if is_rate {
         _ = write!(text, "{:>12.0}", thane * SECONDS_PER_MONTH / 1e6);
     }
     println!("{text}");
-    thane <= target
+    target.is_none_or(|target| thane <= target)
 }
 
 /// Returns the cost of an idle second, or of one write.

@@ -5,7 +5,7 @@ use crate::{
     process::succeeds_quietly,
 };
 use anyhow::{Context as _, Result};
-use std::{fmt::Write as _, fs, ops::RangeInclusive, process::Command};
+use std::{fmt::Write as _, fs, ops::RangeInclusive, path::Path, process::Command};
 
 /// A file system in memory, which only this task's namespace has.
 pub(super) const DIRECTORY: &str = "/run";
@@ -91,6 +91,18 @@ impl Lan {
             "master",
             &bridge,
         ]))
+    }
+
+    /// Drops UDP packets as they arrive at any host, so that no sender gets an error.
+    pub(super) fn drop_udp(self) -> Result<()> {
+        const RULES: &str = "add table inet lan; \
+            add chain inet lan input { type filter hook input priority 0; }; \
+            add rule inet lan input iifname eth0 meta l4proto udp drop";
+
+        (0..self.hosts).try_for_each(|host| {
+            let mut nft = self.place().command(host, Path::new("nft"), false);
+            succeeds_quietly(nft.arg(RULES))
+        })
     }
 
     /// Delays each packet to and from a host by a random number of milliseconds. Not every kernel has

@@ -46,6 +46,7 @@ pub(super) enum System {
 pub(super) enum Situation {
     Idle,
     Mobile,
+    WithoutUdp,
     /// Each device watches a consistent key.
     Watcher,
     /// Each device is a cell of its own, or for Consul a federated datacenter.
@@ -62,7 +63,7 @@ impl System {
         match situation {
             Situation::Idle | Situation::Mobile | Situation::Write => true,
             Situation::Watcher | Situation::Gateway => self != Self::Serf,
-            Situation::SharedKey => self == Self::Thane,
+            Situation::WithoutUdp | Situation::SharedKey => self == Self::Thane,
         }
     }
 }
@@ -119,6 +120,9 @@ impl<'a> Cluster<'a> {
             DEVICES
                 .into_iter()
                 .try_for_each(|host| cluster.lan.delay(host, &MOBILE_DELAY))?;
+        }
+        if situation == Situation::WithoutUdp {
+            cluster.lan.drop_udp()?;
         }
         if system == System::Thane {
             cluster.init()?;
