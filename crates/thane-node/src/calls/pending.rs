@@ -24,10 +24,6 @@ pub(crate) struct Pending<'a> {
 }
 
 impl Pending<'_> {
-    pub(crate) fn member(&self) -> &str {
-        &self.member
-    }
-
     /// The error for a call that its caller has given up on.
     pub(crate) fn timed_out(&self) -> CallError {
         CallError::NoAnswer(self.member.clone())

@@ -201,6 +201,11 @@ impl Node {
             .unwrap_or_default()
     }
 
+    /// See [`View::source`].
+    pub(crate) fn replica_source(&self) -> Option<String> {
+        self.feature::<Replicas>().view()?.source()
+    }
+
     /// See [`View::partial_source`].
     pub(crate) fn partial_source(&self) -> Option<String> {
         self.feature::<Replicas>().view()?.partial_source()

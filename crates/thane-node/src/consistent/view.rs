@@ -219,7 +219,12 @@ impl View {
         self.follower().leader(Instant::now()).map(str::to_owned)
     }
 
-    /// Returns the voter that a partial replica polls.
+    /// Returns the voter that the replica polls.
+    pub(crate) fn source(&self) -> Option<String> {
+        self.follower().source().map(str::to_owned)
+    }
+
+    /// Like `source`, but only for a partial replica.
     pub fn partial_source(&self) -> Option<String> {
         self.follower().partial_source().map(str::to_owned)
     }

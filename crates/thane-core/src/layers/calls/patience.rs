@@ -28,6 +28,8 @@ pub struct Patience {
     pub dialed: Option<Duration>,
     /// The time since a large request or response last made progress on it.
     pub moved: Option<Duration>,
+    /// Whether the connection is established. Until then, each further call dials another one.
+    pub is_connected: bool,
 }
 
 impl Patience {
@@ -44,6 +46,7 @@ impl Patience {
             round_trip: cx.round_trip_to(member),
             dialed: stream.map(|stream| now.since(stream.begun)),
             moved: stream.and_then(|stream| Some(now.since(stream.moved_at?))),
+            is_connected: stream.is_some_and(|stream| stream.connected),
         }
     }
 
@@ -100,6 +103,7 @@ mod tests {
                 round_trip: ms(round_trip),
                 dialed: dialed.map(ms),
                 moved: moved.map(ms),
+                ..Patience::default()
             };
             assert_eq!(
                 patience.remaining(ms(waited), ms(2000)),

@@ -47,6 +47,10 @@ impl Follower {
         matches!(self.holding, Holding::Full)
     }
 
+    pub(in crate::consistent) fn source(&self) -> Option<&str> {
+        self.source.as_deref()
+    }
+
     pub(in crate::consistent) fn partial_source(&self) -> Option<&str> {
         self.subscriptions().and(self.source.as_deref())
     }

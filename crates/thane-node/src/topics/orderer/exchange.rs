@@ -23,6 +23,9 @@ const BANDWIDTH_MIN: u32 = 40_000;
 /// How often a renewal on a detour checks whether it is waiting behind a large response. This is
 /// little even for a lease of a few seconds.
 const DETOUR_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The time from a renewal to its copy. A queue that overflows drops packets for seconds, so the copy
+/// is as late as a round trip of 3 s allows within a renewal's 5 s.
+const COPY_DELAY: Duration = Duration::from_millis(1500);
 
 /// The voters of one Raft group.
 #[derive(Debug, Clone, Copy)]
@@ -31,10 +34,12 @@ pub(super) struct Voters<'a> {
     pub(super) names: &'a [String],
 }
 
-/// A renewal that has timed out. On a line whose queue has just grown, its response still comes long
-/// before that of a new connection.
+/// A renewal that has timed out, or the copy of one that is late. On a line whose queue has just
+/// grown, its response still comes long before that of a new connection.
 struct Overdue<'a> {
     call: Pending<'a>,
+    /// The voter that the proposer has chosen, which a copy reaches through another voter.
+    voter: String,
     is_on_detour: bool,
 }
 
@@ -140,19 +145,63 @@ impl Node {
             biased;
             ending = ending => ending,
             () = self.marked(&voter, voters.names) => Ending::TimedOut,
-            () = late_success(overdue, proposer, callers) => return,
+            () = self.other_success(&voter, overdue, proposer, callers) => return,
         };
         match ending {
             Ending::Response(response) => {
                 callers.inspect(proposer, &response);
                 return proposer.receive(Instant::now(), voter, response);
             }
-            Ending::TimedOut => proposer.receive(Instant::now(), voter, Err(call.timed_out())),
+            Ending::TimedOut => {
+                proposer.receive(Instant::now(), voter.clone(), Err(call.timed_out()))
+            }
             Ending::Blocked => proposer.end_detour(),
         }
         if proposer.accepts_late_responses() {
-            overdue.push(Overdue { call, is_on_detour });
+            overdue.push(Overdue {
+                call,
+                voter,
+                is_on_detour,
+            });
         }
+    }
+
+    /// Completes when an earlier call, or a copy of the current call to `voter`, has ended the batch.
+    async fn other_success<'a, T>(
+        &'a self,
+        voter: &str,
+        overdue: &mut Vec<Overdue<'a>>,
+        proposer: &mut Proposer<T>,
+        callers: &mut impl Callers<T>,
+    ) {
+        if proposer.may_need_copy() {
+            let earlier = late_success(overdue, proposer, callers);
+            if self.within(COPY_DELAY, earlier).await.is_some() {
+                return;
+            }
+            overdue.extend(Box::pin(self.send_copy(voter, proposer)).await);
+        }
+        late_success(overdue, proposer, callers).await;
+    }
+
+    /// Repeats a renewal on the connection of the replica's polls, if the line is slow. That
+    /// connection must be open, because a handshake would take longer than the renewal may.
+    async fn send_copy<T>(&self, voter: &str, proposer: &mut Proposer<T>) -> Option<Overdue<'_>> {
+        let relay = self.replica_source().filter(|it| it != self.name())?;
+        // Sessions are in the first group.
+        let service = service(0);
+        let line = out_of_band_line(service);
+        let polls = self.patience(&relay, line).await;
+        if !polls.is_connected {
+            return None;
+        }
+        let request = proposer.copy(voter, polls.round_trip, self.highest_revision())?;
+        let call = self.start_call(line, &relay, service, request).await.ok()?;
+        Some(Overdue {
+            call,
+            voter: voter.to_owned(),
+            is_on_detour: false,
+        })
     }
 
     /// Waits for a call on the connection of the replica's polls. Returns `None` after the usual timeout.
@@ -237,10 +286,10 @@ async fn late_success<T>(
             Poll::Pending
         });
         let (position, response) = first_response.await;
-        let Overdue { call, is_on_detour } = overdue.swap_remove(position);
+        let late = overdue.swap_remove(position);
         callers.inspect(proposer, &response);
         if proposer.is_idle() {
-            return proposer.responded_late(call.member(), is_on_detour);
+            return proposer.responded_late(&late.voter, late.is_on_detour);
         }
     }
     std::future::pending::<()>().await;

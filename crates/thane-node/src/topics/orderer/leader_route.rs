@@ -142,16 +142,23 @@ impl LeaderRoute {
             ),
             None => (self.choose(voters, now), self.unreachable.clone()),
         };
-        (
-            voter,
-            Hints {
-                highest_revision,
-                unreachable,
-                sessions: self.sessions.clone(),
-                ..Hints::default()
-            }
-            .after(question),
-        )
+        (voter, self.encode(question, unreachable, highest_revision))
+    }
+
+    /// Encodes a request. A voter that receives it relays it to `unreachable`, if that is the leader.
+    pub(super) fn encode(
+        &self,
+        question: &Question,
+        unreachable: Option<String>,
+        highest_revision: u64,
+    ) -> Bytes {
+        let hints = Hints {
+            highest_revision,
+            unreachable,
+            sessions: self.sessions.clone(),
+            ..Hints::default()
+        };
+        hints.after(question)
     }
 
     /// Interprets the response to the last request. Returns `None` if the question must be sent

@@ -38,6 +38,9 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// The delay before a renewal's retry doubles up to this, because thousands of members retry during
 /// an election, on the thread that the voters need for it.
 const RENEWAL_RETRY_DELAY_MAX: Duration = Duration::from_millis(200);
+/// The round trip from which renewals are sent twice. A renewal of the default lease has 5 s, and TCP
+/// needs up to three round trips if it has to repeat a packet.
+const COPY_ROUND_TRIP_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of consecutive redirects to a different leader.
 const REDIRECTS_MAX: u32 = 3;
 
@@ -321,6 +324,41 @@ impl<T> Proposer<T> {
         if mem::take(&mut self.needs_number) {
             self.number = self.number.wrapping_add(1 + u64::from(entropy()));
         }
+        let question = self.question();
+        if self.purpose == Purpose::Renewals {
+            let commands = self.batch.iter().flat_map(|it| &it.item.payloads);
+            self.route
+                .ask_about(commands.filter_map(Command::renewal_in).collect());
+        }
+        let (voter, request) = self
+            .route
+            .request(now, &self.voters, &question, highest_revision);
+        Some(Action::Call(voter, request))
+    }
+
+    /// Returns a copy of the last [`Action::Call`], which went to `voter`, if the line is so slow that
+    /// one lost packet would cost the lock. Send it over another connection, to any voter.
+    pub(super) fn copy(
+        &self,
+        voter: &str,
+        round_trip: Duration,
+        highest_revision: u64,
+    ) -> Option<Bytes> {
+        let is_at_risk = self.may_need_copy() && round_trip >= COPY_ROUND_TRIP_MIN;
+        is_at_risk.then(|| {
+            let relay_to = Some(voter.to_owned());
+            self.route
+                .encode(&self.question(), relay_to, highest_revision)
+        })
+    }
+
+    /// Whether the last [`Action::Call`] can have a [copy](Proposer::copy). Only renewals are safe to
+    /// repeat, and a detour already uses the connection that the copy would take.
+    pub(super) fn may_need_copy(&self) -> bool {
+        self.purpose == Purpose::Renewals && !self.is_on_detour()
+    }
+
+    fn question(&self) -> Question {
         // A publisher's first request has no messages, so nothing is lost if its request number was
         // used before.
         let proposals = if self.is_registered {
@@ -345,7 +383,7 @@ impl<T> Proposer<T> {
         let sender = self.sender.clone();
         let number = self.number;
         let is_again = self.attempts.is_in_doubt;
-        let question = if items.iter().any(|item| item.topic == KEYS_TOPIC) {
+        if items.iter().any(|item| item.topic == KEYS_TOPIC) {
             Question::Decide {
                 sender,
                 number,
@@ -359,16 +397,7 @@ impl<T> Proposer<T> {
                 is_again,
                 items,
             }
-        };
-        if self.purpose == Purpose::Renewals {
-            let commands = self.batch.iter().flat_map(|it| &it.item.payloads);
-            self.route
-                .ask_about(commands.filter_map(Command::renewal_in).collect());
         }
-        let (voter, request) = self
-            .route
-            .request(now, &self.voters, &question, highest_revision);
-        Some(Action::Call(voter, request))
     }
 
     /// Handles the result of [`Action::Call`].
@@ -527,5 +556,55 @@ impl<T> Proposer<T> {
             error.clone()
         };
         self.actions.push_back(Action::Fail(late, error));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use thane_core::consistent::SessionId;
+
+    use super::*;
+    use crate::topics::authority::Hints;
+
+    /// Starts a renewal, and returns its call.
+    fn renew(proposer: &mut Proposer<()>) -> (String, Bytes) {
+        let now = Instant::now();
+        let proposal = Proposal {
+            item: Item {
+                topic: KEYS_TOPIC,
+                ahead: 0,
+                payloads: vec![Command::Renew(SessionId::default()).encode()],
+            },
+            authority: Authority::Required,
+            since: now,
+            caller: (),
+        };
+        proposer.propose(proposer.sender(), vec!["a".to_owned()], vec![proposal]);
+        match proposer.poll(now, 0, || 7) {
+            Some(Action::Call(voter, request)) => (voter, request),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn only_a_renewal_on_a_slow_line_has_a_copy_and_any_voter_can_relay_it() {
+        let sender = Sender {
+            member: "till".into(),
+            life: 1,
+        };
+        let mut renewals = Proposer::for_renewals(sender.clone());
+        let (voter, request) = renew(&mut renewals);
+        assert_eq!(renewals.copy(&voter, Duration::from_millis(400), 0), None);
+
+        let copy = renewals.copy(&voter, Duration::from_secs(3), 0).unwrap();
+        let (question, hints) = Hints::split(&request).unwrap();
+        let (copied_question, copied_hints) = Hints::split(&copy).unwrap();
+        assert_eq!(copied_question, question);
+        assert_eq!(copied_hints.sessions, hints.sessions);
+        assert_eq!(copied_hints.unreachable.as_ref(), Some(&voter));
+
+        let mut writes = Proposer::new(sender);
+        let (voter, _) = renew(&mut writes);
+        assert_eq!(writes.copy(&voter, Duration::from_secs(3), 0), None);
     }
 }
