@@ -12,12 +12,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The smallest chunk, which still fits into one packet on mobile networks.
+/// The smallest usual chunk, which still fits into one packet on mobile networks.
 const CHUNK_BYTES_MIN: usize = 1200;
 /// The number of chunks into which a window is divided.
 const CHUNKS: usize = 4;
-/// The smallest window. Two chunks keep a line busy, and take a third of a second at 64 kbit/s.
+/// The smallest usual window. Two chunks keep a line busy, and take a third of a second at 64 kbit/s.
 const BYTES_MIN: usize = 2 * CHUNK_BYTES_MIN;
+/// The smallest window behind a [long](CROWDED) queue. Five streams with the usual minimum would
+/// overflow the queue of a line of 64 kbit/s that also carries gossip.
+const CROWDED_BYTES_MIN: usize = BYTES_MIN / 2;
+/// The delay from which a line counts as crowded. It leaves a renewal most of its 5 s.
+const CROWDED: Duration = Duration::from_millis(1500);
 /// The first window. It takes less than the `lan` profile's probe interval at 64 kbit/s.
 const BYTES_AT_START: usize = CHUNKS * CHUNK_BYTES_MIN;
 /// A router may pass a few kilobytes at full speed before it limits the rate. Up to this size, the window
@@ -86,11 +91,13 @@ impl Window {
     /// Takes as much of this many waiting bytes as may be sent in one frame.
     pub(super) fn take(&mut self, waiting: usize, now: Instant) -> Allowance {
         if self.flight.is_empty() && now - self.acknowledged_at >= MEMORY {
-            self.size = self.size.min(BYTES_AT_START);
+            self.size = self.size.clamp(BYTES_MIN, BYTES_AT_START);
             self.begun_bytes = 0;
             self.acknowledged_at = now;
         }
-        let chunk_bytes = (self.size / CHUNKS).max(CHUNK_BYTES_MIN);
+        // A window needs two chunks, so that their acknowledgments can arrive together.
+        let least = CHUNK_BYTES_MIN.min(self.size / 2);
+        let chunk_bytes = (self.size / CHUNKS).max(least);
         // The window may have shrunk since this chunk began.
         let missing = chunk_bytes.saturating_sub(self.begun_bytes).max(1);
         let is_full = self.flight_bytes + chunk_bytes > self.size;
@@ -142,7 +149,12 @@ impl Window {
                 self.size = (self.size + growth).min(BYTES_MAX);
             }
         } else if queueing > QUEUEING || is_long {
-            self.size = self.size.saturating_sub(bytes / 2).max(BYTES_MIN);
+            let least = if delay >= CROWDED {
+                CROWDED_BYTES_MIN
+            } else {
+                BYTES_MIN
+            };
+            self.size = self.size.saturating_sub(bytes / 2).max(least);
         }
         Ok(())
     }
@@ -236,7 +248,7 @@ mod tests {
         let mut window = Window::new(start);
         // Other streams take three quarters of a line of 64 kbit/s.
         path(16, 2000).run(&mut window, start, 20_000 * MILLISECOND);
-        assert_eq!(window.size, BYTES_MIN);
+        assert_eq!(window.size, CROWDED_BYTES_MIN);
 
         let now = window.acknowledged_at;
         while window.take(usize::MAX, now).bytes > 0 {}

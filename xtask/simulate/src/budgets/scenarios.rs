@@ -9,7 +9,7 @@ use crate::{
     shops::{
         Download, Job, SECOND, WAN, boot, boot_fleet, count_failures, idle, letters,
         publish_steadily, put, steadily, traffic, wait_for_store, watch, watch_all, with_shops,
-        write,
+        write, write_at,
     },
     world::World,
 };
@@ -43,7 +43,7 @@ struct Scenario {
 
 type Measuring = Pin<Box<dyn Future<Output = Result<f64>>>>;
 
-const SCENARIOS: [Scenario; 19] = [
+const SCENARIOS: [Scenario; 20] = [
     Scenario {
         name: "idle-device",
         unit: "bytes-per-second",
@@ -120,6 +120,13 @@ const SCENARIOS: [Scenario; 19] = [
         goal: 0.0,
         noise: 0.0,
         run: |world| Box::pin(burst(world)),
+    },
+    Scenario {
+        name: "mixed-burst",
+        unit: "failures",
+        goal: 0.0,
+        noise: 0.0,
+        run: |world| Box::pin(mixed_burst(world)),
     },
     Scenario {
         name: "first-join",
@@ -382,6 +389,28 @@ async fn burst(world: World) -> Result<f64> {
     failures_under_load(world, VOTERS, load).await
 }
 
+/// Events, messages and writes from every voter, at eight times the line's rate in all. Each sender
+/// and layer has its own streams and packets, whose limits must not add up to more than the line.
+async fn mixed_burst(world: World) -> Result<f64> {
+    let load = async |cluster: &Arc<Cluster>| {
+        put(cluster, "/v1/thane/topics/news", Vec::new()).await?;
+        let write_all = async |number: u32| {
+            let voter = number as usize % VOTERS;
+            let key = format!("/v1/thane/kv/prices/{}", number % 150);
+            for (method, path, bytes) in [
+                (Method::POST, "/v1/thane/events/sale?coalesce=false", 400),
+                (Method::POST, "/v1/thane/topics/news/messages", 1000),
+                (Method::PUT, &key, 1000),
+            ] {
+                write_at(cluster, voter, method, path, letters(number, bytes)).await?;
+            }
+            Ok(())
+        };
+        steadily(SECOND / 25, 1000, write_all).await
+    };
+    failures_under_load(world, VOTERS, load).await
+}
+
 /// The traffic of a new device on a slow line in its first 40 s.
 async fn first_join(world: World) -> Result<f64> {
     let cluster = Cluster::init(&world, &with_shops(1).flag(WAN))?;
@@ -479,16 +508,25 @@ async fn slow_load(world: World) -> Result<f64> {
     Ok(began.elapsed().as_secs_f64())
 }
 
-/// Whether a job loses its lock while another program's download queues 3 s on its line.
+/// The number of 12 shops whose job loses its lock while another program's download queues 3 s on
+/// the line. A download overflows the queue now and then, so it takes many to hit a renewal.
 async fn download(world: World) -> Result<f64> {
-    let cluster = boot(&world, &with_shops(1).flag(WAN)).await?;
-    let device = VOTERS;
-    let job = Job::start(&cluster, device, Job::LEASE).await?;
-    cluster.set_line(device, Line::kilobits(256).queue(3 * SECOND));
+    const SHOPS: usize = 12;
+
+    let cluster = boot(&world, &with_shops(SHOPS).flag(WAN)).await?;
+    let shops = VOTERS..VOTERS + SHOPS;
+    let mut jobs = Vec::new();
+    for shop in shops.clone() {
+        jobs.push(Job::start(&cluster, shop, Job::LEASE).await?);
+        cluster.set_line(shop, Line::kilobits(256).queue(3 * SECOND));
+    }
     sleep(10 * SECOND).await;
-    let _download = Download::start(&cluster, device).await?;
+    let mut downloads = Vec::new();
+    for shop in shops {
+        downloads.push(Download::start(&cluster, shop).await?);
+    }
     sleep(60 * SECOND).await;
-    Ok(f64::from(u8::from(job.has_stopped())))
+    Ok(jobs.iter().filter(|job| job.has_stopped()).count() as f64)
 }
 
 /// The traffic of 12 shops at 64 kbit/s among 30 members, two minutes after one shop has restarted,

@@ -58,6 +58,8 @@ impl Feeds {
             return receivers;
         }
         self.invitations.renew(cx, &receivers);
+        // Ten announcements a second would take a fifth of a slow line. Its sponsor sends enough.
+        receivers.retain(|name| !cx.has_slow_line(name));
         receivers.truncate(count);
         let pending = self.invitations.pending.iter();
         receivers.extend(pending.map(|(name, _)| Arc::clone(name)));
