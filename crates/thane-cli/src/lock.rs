@@ -284,8 +284,9 @@ impl Lock<'_> {
             if !is_lost && self.claim.is_lost(now) {
                 job.terminate(self.claim.kill_at(now));
                 report(&format!(
-                    "The lock '{}' is lost; stopping the command.\n",
-                    for_terminal(self.name)
+                    "The lock '{}' is lost; stopping the command. {}\n",
+                    for_terminal(self.name),
+                    self.claim.reason_for_loss()
                 ));
                 is_lost = true;
             }

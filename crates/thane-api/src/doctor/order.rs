@@ -20,6 +20,15 @@ const BEHIND: i64 = 1000;
 /// Minimum free disk space. With less, a voter may soon have to stop participating.
 const FREE_MIN: u64 = 1 << 30;
 
+const RESTORE_QUORUM: &str = "If the other voters are running, check the firewalls between this host \
+     and theirs, and run 'thane doctor' on one of them. Otherwise, restart them with their \
+     -data-dir. Voters cannot be added or removed without a quorum. If the others are permanently \
+     lost, recover from one remaining voter: see 'thane voters recover -h'.";
+/// The voters may be healthy, so this must not suggest a recovery.
+const NO_VOTER_REACHED: &str = "This agent reaches none of the voters, so its own line may be down \
+     or full. Check that and the firewalls first. Then run 'thane doctor' on a voter, or restart \
+     the voters with their -data-dir if they are down.";
+
 /// Reports problems with the voters, if the cluster has any.
 pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
     let outlook = Outlook::of(voters);
@@ -66,10 +75,11 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
                 "no quorum ({there} of the {needed} required voters available), so locks, \
                  consistent keys and topics with order=total are unavailable"
             ),
-            "If the other voters are running, check the firewalls between this host and theirs, \
-             and run 'thane doctor' on one of them. Otherwise, restart them with their -data-dir. \
-             Voters cannot be added or removed without a quorum. If the others are permanently \
-             lost, recover from one remaining voter: see 'thane voters recover -h'.",
+            if there == 0 {
+                NO_VOTER_REACHED
+            } else {
+                RESTORE_QUORUM
+            },
         )),
     }
     let votes = by_name
@@ -290,6 +300,15 @@ mod tests {
             findings[1].remedy.contains("may still have the log"),
             "{findings:?}"
         );
+    }
+
+    #[test]
+    fn an_agent_that_reaches_no_voter_suspects_its_line_instead_of_advising_a_recovery() {
+        let voters = ["a", "b", "c"].map(|name| voter(name, "unreachable"));
+        let findings = check(&voters, &[]);
+        assert!(findings[0].remedy.contains("its own line"), "{findings:?}");
+        let advises_recovery = |finding: &Finding| finding.remedy.contains("recover");
+        assert!(!findings.iter().any(advises_recovery), "{findings:?}");
     }
 
     #[test]

@@ -144,6 +144,14 @@ impl Claim {
         self.is_revoked || self.lost_at().is_none_or(|at| now >= at)
     }
 
+    pub(super) const fn reason_for_loss(&self) -> &'static str {
+        if self.is_revoked {
+            "It was deleted, or its session has ended."
+        } else {
+            "No renewal was confirmed in time; run 'thane doctor'."
+        }
+    }
+
     /// The time between SIGTERM and SIGKILL after the lock is lost. It leaves a twelfth of the
     /// lease for SIGKILL to take effect.
     pub(super) fn kill_grace(&self) -> Duration {

@@ -68,6 +68,13 @@ pub struct LineReport {
     pub fleet_lost_for: Option<Duration>,
 }
 
+impl LineReport {
+    /// Whether this node's traffic or another program's has recently filled the line.
+    pub const fn is_full(&self) -> bool {
+        self.is_slow || self.foreign_queue.is_some()
+    }
+}
+
 impl OwnLine {
     /// Handles an ack. Returns whether it shows that the line does not overflow.
     pub(super) fn acked(&mut self, seq: u32) -> bool {

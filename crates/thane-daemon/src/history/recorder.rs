@@ -342,7 +342,7 @@ impl Recorder {
             self.review_pauses(now).await;
         }
         self.review_checks(now);
-        self.review_freshness(now);
+        self.review_freshness(now).await;
         self.review_disk(now);
         self.review_own_voter(now).await;
         if let Some(last_entry) = self
@@ -524,7 +524,7 @@ impl Recorder {
         }
         let lost_for = self.node.line_report().await.fleet_lost_for;
         let freshness = lost_for.map(|age| Freshness::Stale { age });
-        self.record_staleness(Kind::FleetLost, &self.own, freshness, now);
+        self.record_staleness(Kind::FleetLost, &self.own, freshness, "", now);
     }
 
     fn record_if_new(&self, kind: Kind, subject: &Subject, now: u64) {
@@ -538,21 +538,25 @@ impl Recorder {
         }
     }
 
-    fn review_freshness(&mut self, now: u64) {
+    async fn review_freshness(&mut self, now: u64) {
         let node = &self.node;
         let views = [self.catalog.freshness(), node.topics_freshness()];
         self.record_staleness(
             Kind::CutOff,
             &self.own,
             views.into_iter().max_by_key(|it| it.age()),
+            "",
             now,
         );
-        self.record_staleness(
-            Kind::NoLeader,
-            &Subject::default(),
-            node.consistent_freshness(),
-            now,
-        );
+        let keys = node.consistent_freshness();
+        let is_stale = matches!(keys, Some(Freshness::Stale { .. }));
+        // The voters may be healthy, so the entry must not send the operator there.
+        let cause = if is_stale && node.line_report().await.is_full() {
+            "this agent's line was full"
+        } else {
+            ""
+        };
+        self.record_staleness(Kind::NoLeader, &Subject::default(), keys, cause, now);
 
         let ended = node.take_ended_sessions();
         // A voter replays its log before it is current.
@@ -577,12 +581,13 @@ impl Recorder {
         kind: Kind,
         subject: &Subject,
         freshness: Option<Freshness>,
+        cause: &str,
         now: u64,
     ) {
         let mut journal = lock(&self.journal);
         match freshness {
             Some(Freshness::Stale { age }) if age > 2 * TICK => {
-                journal.begin(kind, subject, now.saturating_sub(milliseconds(age)), "");
+                journal.begin(kind, subject, now.saturating_sub(milliseconds(age)), cause);
             }
             Some(Freshness::Current) | None => {
                 journal.end(&[kind], subject, now, State::Recovered);
