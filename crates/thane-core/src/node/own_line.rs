@@ -30,6 +30,8 @@ const SLOW_FOR: Duration = Duration::from_secs(600);
 /// The same after an [overflow](overflow) that no test confirms. Missing acks are weaker evidence than
 /// late ones, so a mistake should not last long.
 const OVERFLOWED_FOR: Duration = Duration::from_secs(20);
+/// Both periods double each time that they end, so that a line that is always slow is rarely flooded
+/// to find out. The limit lets a line that has become fast return within about five hours.
 const DOUBLINGS_MAX: u32 = 5;
 /// The approximate size of a handshake in each direction, which the node does not see.
 const HANDSHAKE_BYTES: u64 = 1500;

@@ -20,6 +20,8 @@ use super::journal::{BYTES_MAX, Journal};
 
 pub(super) const NAME: &str = "history.jsonl";
 const VERSION: u32 = 1;
+/// Maximum size of a file that is read. It is far above what this release writes, so that it only
+/// rejects a file that is not a history.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Serialize, Deserialize)]

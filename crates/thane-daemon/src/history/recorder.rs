@@ -25,6 +25,7 @@ use super::remote;
 use super::services::failing;
 use crate::faults;
 
+/// The time between two checks of the agent's state. The history shows times in whole seconds.
 const TICK: Duration = Duration::from_secs(1);
 /// The number of ticks between two reviews of the state that has no events, and between two writes
 /// of a flapping entry. Every tick of the first such period has a review.

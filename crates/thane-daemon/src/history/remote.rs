@@ -19,6 +19,7 @@ use super::reason::Reason;
 
 /// How long a request that only adds details waits for each peer.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of peers that are asked in turn, which bounds the wait if none responds.
 const PEERS_MAX: usize = 3;
 /// Milliseconds by which a peer's time may be off after conversion to the local clock.
 const CLOCK_ERROR: u64 = 1000;

@@ -53,6 +53,7 @@ const IDLE_MAX: Duration = Duration::from_secs(120);
 const WRITE_STALL_MAX: Duration = Duration::from_secs(300);
 /// Maximum time that a batch waits for a busy topic.
 const BUSY_MAX: Duration = Duration::from_secs(60);
+/// The time between attempts meanwhile, so that waiting batches add little to the overload.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum time for a client to receive the final error.
 const LINGER_MAX: Duration = Duration::from_secs(2);

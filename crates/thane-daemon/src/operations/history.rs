@@ -11,6 +11,8 @@ use thane_wire::rpc::{History, ReadHistory};
 use super::{Agent, Context, Operation, View, doctor};
 use crate::history::remote;
 
+/// Maximum time to fetch another member's history. It is generous, because an operator often asks
+/// about a member that is struggling.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Operation for ReadHistory {

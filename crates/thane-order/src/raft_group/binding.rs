@@ -12,6 +12,7 @@ use crate::disk::Write;
 use crate::member::Member;
 use crate::replaced::{BINDING, RECOVERED_TERM_MIN, REPLACED};
 
+/// The time between two comparisons of the voter's log with the member's.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of consecutive checks before a voter stops. Its term can lag behind its state briefly.
 const CHECKS: u32 = 2;

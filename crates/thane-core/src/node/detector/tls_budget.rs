@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use crate::util::time::Time;
 
-/// The time in which a node earns one ping, and how many it can save.
+/// The time in which a node earns one ping. At this rate, handshakes take a few percent of a line of
+/// 64 kbit/s.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of pings that a node can save, for members that fail together.
 const BURST: u32 = 4;
 
 #[derive(Debug, Default)]

@@ -14,6 +14,7 @@ use tracing::{error, warn};
 
 use crate::operations::Agent;
 
+/// The time between attempts to save. Each failure logs an error, and usually needs an operator.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Saves the replica of the consistent keys before the voters of another log replace it.

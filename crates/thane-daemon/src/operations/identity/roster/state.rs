@@ -14,6 +14,7 @@ const MEMBERS_MAX: usize = 1 << 19;
 /// Maximum number of hours for which a short-lived member is remembered, not counting the hour in
 /// which it was last seen.
 pub(super) const HOURS_MAX: u64 = 24;
+/// Maximum number of members in one response, so that a large roster is copied in short calls.
 pub(super) const PAGE_MAX: usize = 1024;
 /// The time between two copies. It doubles from the first value while the peers are as new as this
 /// agent, and is the second once a settled roster has been copied.
