@@ -153,7 +153,7 @@ impl Node {
                 return proposer.receive(Instant::now(), voter, response);
             }
             Ending::TimedOut => {
-                proposer.receive(Instant::now(), voter.clone(), Err(call.timed_out()))
+                proposer.receive(Instant::now(), voter.clone(), Err(call.timed_out()));
             }
             Ending::Blocked => proposer.end_detour(),
         }
