@@ -27,9 +27,12 @@ struct Wrapper {
 impl Wrapper {
     /// Runs `thane WORDS -- sh -c SCRIPT` as systemd starts a unit's main process.
     fn start(address: &str, words: &str, script: &str) -> Self {
-        let mut command = Command::new("sh");
+        let mut command = Command::new("env");
         command
             .args([
+                // Under `nohup`, the wrapper would inherit an ignored SIGHUP, and keep ignoring it.
+                "--default-signal",
+                "sh",
                 "-c",
                 r#"SYSTEMD_EXEC_PID=$$ exec "$@" 3<&0"#,
                 "sh",
