@@ -3,6 +3,7 @@
 //! Each test does what the manual allows, and then asks for one more. The numbers are written out,
 //! so that a change of a constant cannot lower a limit unnoticed.
 
+use std::fmt::Display;
 use std::fs;
 use std::ops::Range;
 use std::thread;
@@ -72,11 +73,11 @@ impl Cluster {
         Ok(response.body)
     }
 
-    fn put(&self, path: &str, body: impl ToString) -> Outcome {
+    fn put(&self, path: &str, body: impl Display) -> Outcome {
         self.ask(&self.member, "PUT", path, &body.to_string())
     }
 
-    fn post(&self, path: &str, body: impl ToString) -> Outcome {
+    fn post(&self, path: &str, body: impl Display) -> Outcome {
         self.ask(&self.member, "POST", path, &body.to_string())
     }
 
