@@ -45,8 +45,14 @@ impl<M: Member> RaftGroup<M> {
             let (entries, bytes) = self.log_limits();
             _ = timeout(REVIEW_INTERVAL, self.log.exceeds(entries, bytes)).await;
             while self.is_log_too_long() || self.has_shrunk() {
+                let purged = self.with_metrics(|metrics| metrics.purged);
                 self.compact_log().await;
                 sleep(retry.advance()).await;
+                // Under heavy load, the log is too long again after every compaction. Backing off
+                // would keep all writes of the pause in memory.
+                if self.with_metrics(|metrics| metrics.purged) > purged {
+                    retry = RETRY;
+                }
             }
         }
     }

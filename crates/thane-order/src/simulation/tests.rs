@@ -167,6 +167,26 @@ fn snapshots_keep_the_log_short_under_load() {
 }
 
 #[test]
+fn compaction_does_not_back_off_while_writes_outrun_it() {
+    const SECONDS: usize = 10;
+    in_virtual_time(async {
+        let (world, mut publisher) = three_voters(Bug::None).await;
+        let began = tokio::time::Instant::now();
+        let mut written = 0;
+        let mut longest = 0;
+        while began.elapsed() < Duration::from_secs(SECONDS as u64) {
+            assert!(publisher.commits("load").await);
+            written += 1;
+            longest = longest.max(world.disk("a").entries());
+        }
+        // The log holds about a second of writes, mostly because the topics persist them late.
+        // With the longest pause between compactions, it would hold three.
+        let per_second = written / SECONDS;
+        assert!(longest < 2 * per_second, "{longest} of {written} entries");
+    });
+}
+
+#[test]
 fn a_voter_recovers_from_a_crash_between_two_writes_of_an_earlier_version() {
     let returns = async |bug| {
         let (world, mut publisher) = three_voters(bug).await;
