@@ -114,6 +114,7 @@ impl Context {
         if round_trip > usual + QUEUEING_MIN {
             self.note_response_time(round_trip);
         }
+        self.confirm_window_by_probe(round_trip);
         let line = &mut self.line;
         line.recent.rotate_right(1);
         line.recent[0] = Some(round_trip);

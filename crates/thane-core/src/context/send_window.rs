@@ -28,6 +28,8 @@ pub(crate) struct SendWindow {
     size: u64,
     /// The count of sent bytes that have left the line's queue, and when that was last updated.
     passed: (u64, Time),
+    /// The count of sent bytes when a probe was last acknowledged, and that time.
+    at_last_probe: (u64, Time),
     ping: Option<Ping>,
     /// Until when the window applies to user events and queries.
     origin_until: Time,
@@ -46,6 +48,7 @@ impl Default for SendWindow {
         Self {
             size: BYTES_AT_START,
             passed: (0, Time::ZERO),
+            at_last_probe: (0, Time::ZERO),
             ping: None,
             origin_until: Time::ZERO,
         }
@@ -103,6 +106,18 @@ impl Context {
         }
         self.send_window.ping = Some(ping);
         Some(())
+    }
+
+    /// Lets a probe's ack confirm earlier traffic too. Otherwise a burst that has long passed, such as
+    /// the gossip after a join, would hold up the next event.
+    pub(super) fn confirm_window_by_probe(&mut self, round_trip: Duration) {
+        let window = &mut self.send_window;
+        let (sent_before, counted) = window.at_last_probe;
+        let probe_followed_them = self.now.since(counted) >= round_trip;
+        if probe_followed_them {
+            window.passed.0 = window.passed.0.max(sent_before);
+        }
+        window.at_last_probe = (self.counters.packet_bytes_sent, self.now);
     }
 
     /// Handles an ack. Returns whether it opens the window.
