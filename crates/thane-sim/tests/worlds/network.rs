@@ -284,6 +284,28 @@ fn a_one_way_cut_between_two_harms_nobody_because_others_relay() {
 }
 
 #[test]
+fn the_gossip_after_a_join_does_not_delay_a_later_event() {
+    let (mut world, hosts) = cluster(1, 50, Quality::good());
+    world.run_for(4 * SECOND);
+    for sender in [hosts[0], hosts[25], hosts[49]] {
+        let delivered = |world: &World<Diary>| {
+            let diary = world.observer();
+            diary.count(|event| matches!(event, Event::User(_)))
+        };
+        let before = delivered(&world);
+        world.command(sender, |node, now| {
+            node.user_event(now, "deploy", &Bytes::new(), false)
+                .unwrap()
+        });
+        // The second wave would follow after 20 ms.
+        world.run_for(Duration::from_millis(10));
+        let reached = delivered(&world) - before;
+        assert!(reached > hosts.len() / 2, "{reached} members");
+        world.run_for(SECOND);
+    }
+}
+
+#[test]
 fn user_events_and_tags_reach_everybody_once_over_a_bad_network() {
     let mut quality = Quality::good();
     quality.loss = Loss::Uniform(0.2);
