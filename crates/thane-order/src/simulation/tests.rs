@@ -171,7 +171,7 @@ fn compaction_does_not_back_off_while_writes_outrun_it() {
     const SECONDS: usize = 10;
     in_virtual_time(async {
         let (world, mut publisher) = three_voters(Bug::None).await;
-        let began = tokio::time::Instant::now();
+        let began = Instant::now();
         let mut written = 0;
         let mut longest = 0;
         while began.elapsed() < Duration::from_secs(SECONDS as u64) {
