@@ -1,0 +1,162 @@
+//! Sending user events and queries, no faster than the cluster can absorb them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::{Answer, CommandError, Input};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::Node;
+use crate::driver::Response;
+use crate::driver::query::{Query, QueryReplies};
+use crate::error::QueryError;
+
+/// Maximum time that a user event or query waits until the cluster can absorb it.
+pub(super) const TURN_MAX: Duration = Duration::from_secs(10);
+
+/// Whether receivers may merge a user event with other pending events of the same name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Coalesce {
+    /// Only the latest event with this name matters.
+    Yes,
+    /// Every event matters.
+    No,
+}
+
+impl Node {
+    /// Sends a user event to every member, including this one. Returns its Lamport time.
+    ///
+    /// Members forget events quickly when many arrive. This method therefore waits while the
+    /// cluster is sending more than members can absorb, and concurrent callers take turns. Once
+    /// sent, an event reaches every live member.
+    ///
+    /// A node that has just started waits up to 10 s for its first attempt to reach its
+    /// [seeds](crate::Builder::seeds). If that fails, it is the only member that it knows of. To
+    /// require a cluster, await [`Node::joined`] first.
+    ///
+    /// If the future is dropped, the event may or may not be sent.
+    ///
+    /// # Errors
+    /// If the event is too large, it could not be sent within 10 s ([`CommandError::NotYet`]), or
+    /// the node has stopped. Nothing is sent in these cases.
+    pub async fn user_event(
+        &self,
+        name: &str,
+        payload: impl Into<Bytes>,
+        coalesce: Coalesce,
+    ) -> Result<u64, CommandError> {
+        self.ensure_admitted()?;
+        let payload: Bytes = payload.into();
+        let coalesce = coalesce == Coalesce::Yes;
+        let send = async || {
+            let event = Input::UserEvent {
+                name: name.to_owned(),
+                payload: payload.clone(),
+                coalesce,
+            };
+            Some(match self.submit(event).await? {
+                Response::Answer(Answer::UserEvent(sent)) => sent,
+                other => Err(other.unexpected()),
+            })
+        };
+        self.in_turn(&self.inner.user_event_turn, send)
+            .await
+            .unwrap_or(Err(CommandError::Stopped))
+    }
+
+    /// Sends a query to some or all members, including this node. It reaches the others through
+    /// gossip, in about a second. Drop the replies once you have enough. A node that has just
+    /// started waits for its seeds, as in [`Node::user_event`].
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use thane::{Event, Node, Query, Reply};
+    ///
+    /// let (node, mut events) = Node::builder().name("web").bind("127.0.0.1:0").start_with_events().await?;
+    /// let mut replies = node.query(Query::new("load").acks()).await?;
+    ///
+    /// // Each member responds to the queries that it recognizes.
+    /// while let Some(event) = events.next().await {
+    ///     if let Event::Query(query) = event {
+    ///         query.respond("0.42").await?;
+    ///         break;
+    ///     }
+    /// }
+    ///
+    /// assert!(matches!(replies.next().await, Some(Reply::Ack { .. })));
+    /// let Some(Reply::Response { from, payload }) = replies.next().await else { panic!("expected a response") };
+    /// assert_eq!((&*from, &*payload), ("web", b"0.42".as_slice()));
+    /// assert_eq!(replies.next().await, None, "all members have responded");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// If the query is too large (over 1024 bytes encoded), or this node already has 1024 queries
+    /// in progress. Also if queries are being sent faster than members can absorb them and this one
+    /// could not be sent within 10 s ([`thane_core::CommandError::NotYet`]). Nothing is sent in
+    /// these cases.
+    pub async fn query(&self, query: Query) -> Result<QueryReplies, QueryError> {
+        self.ensure_admitted()?;
+        let send = async || {
+            let Query {
+                name,
+                payload,
+                params,
+            } = query.clone();
+            Some(
+                match self
+                    .submit(Input::Query {
+                        name,
+                        payload,
+                        params,
+                    })
+                    .await?
+                {
+                    Response::Replies(replies) => Ok(replies),
+                    Response::Answer(Answer::Query(Err(refused))) => Err(refused),
+                    other => Err(other.unexpected()),
+                },
+            )
+        };
+        Ok(self
+            .in_turn(&self.inner.query_turn, send)
+            .await
+            .ok_or(QueryError::Stopped)??)
+    }
+
+    /// Retries `send` until the cluster can absorb the message. Returns `None` if the node has
+    /// stopped.
+    pub(crate) async fn in_turn<T, F>(
+        &self,
+        turns: &Mutex<()>,
+        send: impl Fn() -> F,
+    ) -> Option<Result<T, CommandError>>
+    where
+        F: Future<Output = Option<Result<T, CommandError>>>,
+    {
+        let deadline = Instant::now() + TURN_MAX;
+        self.wait_for_first_join().await?;
+        let _turn = match turns.try_lock() {
+            Ok(turn) => Some(turn),
+            Err(_taken) => tokio::select! {
+                biased;
+                turn = turns.lock() => Some(turn),
+                // A caller whose turn did not come in time still gets one attempt.
+                _ = self.pause_until(deadline) => None,
+            },
+        };
+        loop {
+            match send().await {
+                Some(Err(CommandError::NotYet { retry_after, .. }))
+                    if Instant::now() + retry_after < deadline =>
+                {
+                    self.pause_until(Instant::now() + retry_after).await?;
+                }
+                answer => return answer,
+            }
+        }
+    }
+}
