@@ -210,8 +210,8 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
             } else if problem.starts_with(LOST_LOG) {
                 "Check the other voters first, because one of them may still have the log."
             } else {
-                "Free space on its disk, or fix the reported error. The voter retries every ten \
-                 seconds."
+                "Fix the reported problem. If its disk is full, free some space. The voter retries \
+                 every ten seconds."
             },
         )),
         _ => {}
