@@ -88,4 +88,4 @@ thane() {
 
 deploy() { scp "$1" "$2:/etc/thane.d/"; restart "$2"; }
 
-has_followers() { [ "$(thane voters | grep -cE '^\w+ +follower +[0-9]+ +0 ')" = "$1" ]; }
+has_followers() { [ "$(thane voters | grep -cE '^\w+( \(group [0-9]\))? +follower +[0-9]+ +0 ')" = "$1" ]; }

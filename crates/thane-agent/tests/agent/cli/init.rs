@@ -221,6 +221,16 @@ fn a_cluster_lives_through_two_years_of_absences_losses_and_replacements() {
 }
 
 #[test]
+fn eight_raft_groups_keep_their_order_while_voters_are_lost() {
+    on_hosts("groups", include_str!("../../init/raft_groups.sh"));
+}
+
+#[test]
+fn a_voter_that_knew_of_a_lost_commit_stops_and_reports_it() {
+    on_hosts("reverted", include_str!("../../init/reverted_disk.sh"));
+}
+
+#[test]
 fn the_files_are_private_and_only_env_has_the_administrators_token() {
     let directory = Directory::new("files");
     let answer = directory.init(&["-voters=a,b", "-voters=c"]);
