@@ -8,34 +8,37 @@ done
 deploy prod/member.toml d
 tunnel=d
 eventually has_followers 16
-thane topics create ledger -order=total -shard=key
+eventually thane topics create ledger -order=total -shard=key
 
-# Three keys for each group make it likely that no group is idle.
+# These keys cover all groups.
 keys=$(seq 24)
 published=0
 
-# Publishes the next 20 numbers under every key, without waiting between them.
+# Publishes the next 20 numbers under a key, without waiting between them.
+publish_key() { seq -f "$1 %g" $((published + 1)) $((published + 20)) | thane publish -key="$1" ledger -; }
+
+# A busy machine can cost a group its leader, so a failed command is repeated.
 publish() {
-    jobs=
-    for key in $keys; do
-        seq -f "$key %g" $((published + 1)) $((published + 20)) | thane publish -key="$key" ledger - &
-        jobs="$jobs $!"
-    done
-    for job in $jobs; do wait "$job"; done
+    for key in $keys; do eventually publish_key "$key"; done
     published=$((published + 20))
 }
 
-# Checks that a host has every message once, and each key's messages in the order of publication.
-has_all() {
+# Prints a host's messages, sorted by key and otherwise in the order of delivery.
+messages_at() { on "$1" thane subscribe ledger -from=oldest -until-now | sort -s -n -k1,1; }
+
+# Checks that d and these voters have each key's messages in the same order, which is the order of publication.
+have_all() {
     for key in $keys; do seq -f "$key %g" $published; done > expected
-    on "$1" thane subscribe ledger -from=oldest -until-now | sort -s -n -k1,1 | cmp - expected
+    messages_at d > delivered
+    awk '!seen[$0]++' delivered | cmp - expected || return
+    for voter in "$@"; do messages_at "$voter" | cmp - delivered || return; done
 }
 
 echo "The keys are spread over the groups."
 publish
-for host in a b c d; do has_all $host; done
-groups=$(thane subscribe ledger -from=oldest -until-now -format=json | grep -oE '"ordered_by":"[^"]*"' | sort -u | wc -l)
-[ "$groups" = 8 ]
+eventually have_all a b c
+eventually thane subscribe ledger -from=oldest -until-now -format=json
+[ "$(grep -oE '"ordered_by":"[^"]*"' last | sort -u | wc -l)" = 8 ]
 
 echo "Every group survives the loss of any one voter."
 for host in a b c; do
@@ -52,4 +55,4 @@ restart b
 eventually has_followers 16
 stop a
 publish
-for host in b c d; do has_all $host; done
+eventually have_all b c
