@@ -311,13 +311,9 @@ fn a_recovery_above_a_backups_revision_keeps_fencing_tokens_short() {
 /// Recovers a cluster whose only voter has lost its disk, and returns the next fencing token.
 fn recover_lost_disk(above: &str) -> u64 {
     let folders = Folders::new();
-    let voter = |seed: Option<&Agent>| {
-        agent(
-            "a",
-            seed,
-            &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))],
-        )
-    };
+    let data_dir = format!("-data-dir={}", folders.of("a"));
+    let flags = ["-order-voters=a", &data_dir];
+    let voter = |seed: Option<&Agent>| agent("a", seed, &flags);
     let mut a = voter(None);
     let b = agent("b", Some(&a), &["-order-voters=a"]);
     wait_for_status(&b, |status| status["works"] == true);
@@ -337,8 +333,10 @@ fn recover_lost_disk(above: &str) -> u64 {
     wait_for_topic(&a, "ledger");
     let lost = "the voters have lost their disks";
     for agent in [&a, &b] {
-        let (is_done, all) = wait_for_output(agent, &["publish", "ledger", "three"], lost);
-        assert!(!is_done && all.contains("-above=2000000"), "{all}");
+        // The error has no number until the voter has discarded the log that it had just started.
+        let publish = ["publish", "ledger", "three"];
+        let (is_done, all) = wait_for_output(agent, &publish, "-above=2000000");
+        assert!(!is_done && all.contains(lost), "{all}");
         assert!(!try_command(agent, &["order", "status"]).0);
         assert!(try_command(agent, &["doctor"]).1.contains(lost));
     }
@@ -365,7 +363,13 @@ fn recover_lost_disk(above: &str) -> u64 {
         is_done && all.contains("thane topics trust \"(order)\""),
         "{all}"
     );
-    let a = voter(Some(&b));
+    // A join fails until b has followed the recovery, so a single attempt is not enough.
+    let seed = format!("-retry-join={}", b.address("Bind addr"));
+    let a = agent(
+        "a",
+        None,
+        &[flags[0], flags[1], &seed, "-retry-interval=1s"],
+    );
     wait_for_status(&a, |status| status["works"] == true);
     // No other member trusts the voter's new key yet, and publishers on those members are warned
     // about it.
