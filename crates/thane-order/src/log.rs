@@ -50,6 +50,8 @@ struct CachedLog {
     bytes: usize,
     vote: Option<Vote>,
     purged: Option<LogId>,
+    /// The last index whose purge must not wait for a follower.
+    to_purge: Option<u64>,
     alarm: Option<SizeAlarm>,
 }
 
@@ -213,6 +215,17 @@ impl Log {
         last.last()
             .or(cached.entries.last_key_value())
             .map_or(0, |(index, _)| *index)
+    }
+
+    /// Stops the replication of the entries up to this index, which Raft has been asked to purge.
+    pub(crate) fn force_purge(&self, index: u64) {
+        let mut cached = self.cached();
+        cached.to_purge = cached.to_purge.max(Some(index));
+    }
+
+    /// Whether a follower whose log ends with this entry needs entries that are to be purged.
+    pub(crate) fn is_purging_after(&self, last: Option<LogId>) -> bool {
+        last.map(|last| last.index) < self.cached().to_purge
     }
 
     /// The number of entries, and their total size in bytes.

@@ -268,6 +268,16 @@ impl<M: Member> VoterConnection<M> {
         request: Append,
         last: LogId,
     ) -> Result<(AppendResult<TypeConfig>, Accepted), Failed> {
+        // Raft purges no entry that a stream of requests has yet to send, and only an error ends
+        // that stream. A slow follower would therefore fill the log, and then stop all writes.
+        let acknowledged = self.network.last_contact.follower(self.to).acknowledged;
+        if self
+            .log
+            .is_purging_after(acknowledged.max(request.prev_log_id))
+        {
+            return Err(unreachable("the voter is too far behind, and needs a snapshot").into());
+        }
+
         let leader = self.network.member.name();
         let is_awaited = |entry| {
             self.network

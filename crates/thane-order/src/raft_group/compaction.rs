@@ -83,8 +83,8 @@ impl<M: Member> RaftGroup<M> {
         2 * LOG_BYTES_MAX + 3 * self.shared.replica.read(ConsistentStore::bytes)
     }
 
-    /// The first entry that a follower is going to need, unless keeping it would make the log too
-    /// long.
+    /// The first entry that a follower is going to need. A follower for which the log would have to
+    /// grow too long does not count, and receives a snapshot instead.
     fn first_needed(&self, metrics: &Metrics) -> Option<u64> {
         let contact = &self.network.last_contact;
         let followers = metrics
@@ -98,8 +98,11 @@ impl<M: Member> RaftGroup<M> {
         // After a snapshot, Raft continues from the one on disk.
         let positions =
             states.filter_map(|state| state.receiving.and(metrics.purged).or(state.acknowledged));
-        let first = positions.map(|last| last.index + 1).min();
-        first.filter(|_| self.log.size().1 <= self.held_bytes_max())
+        let first_held = self.log.first_to_keep(usize::MAX, self.held_bytes_max());
+        positions
+            .map(|last| last.index + 1)
+            .filter(|next| *next >= first_held)
+            .min()
     }
 
     /// Waits until no other voter is saving a large snapshot. That can stall a disk, and the rest
@@ -167,11 +170,12 @@ impl<M: Member> RaftGroup<M> {
         }
         if let Some(saved) = self.metrics().snapshot {
             // Under load, a snapshot is always a bit older than the entries to keep.
-            _ = self
-                .raft
-                .trigger()
-                .purge_log(saved.index.min(first_retained.saturating_sub(1)))
-                .await;
+            let last = saved.index.min(first_retained.saturating_sub(1));
+            let is_requested = self.raft.trigger().purge_log(last).await.is_ok();
+            // A shorter log can wait for a follower that is still receiving these entries.
+            if is_requested && self.log.size().1 > self.held_bytes_max() {
+                self.log.force_purge(last);
+            }
         }
     }
 }

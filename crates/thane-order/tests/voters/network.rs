@@ -3,6 +3,7 @@
 mod overload;
 mod partial;
 mod renewals;
+mod slow_voter;
 
 use std::time::Duration;
 
