@@ -68,7 +68,7 @@ const SIMULATIONS: [(&str, &str); 4] = [
     ("simulate lines", "sweep --lines --seeds 1"),
     (
         "simulate budgets",
-        "budgets --jobs 1 idle-device store-wear first-join busy-topic download",
+        "budgets --jobs 1 idle-device store-wear first-join missed-events busy-topic download",
     ),
 ];
 

@@ -736,6 +736,7 @@ impl Node {
                     .user_events
                     .search_missing(&mut self.cx, may_compare);
             }
+            Timer::FetchEventHistory => self.fetch_history(),
             Timer::PushPullTick => self.push_pull_tick(),
             Timer::ExtraPushPull => self.extra_push_pull(),
             Timer::SuspicionEnd { member, serial } => {

@@ -43,6 +43,8 @@ pub(crate) enum Timer {
     Rush,
     /// Look for user events that did not arrive.
     MissingEvents,
+    /// Fetch the user events that a join has left out.
+    FetchEventHistory,
     /// Exchange full state with one member.
     PushPullTick,
     /// Run an unscheduled state exchange, because many members are new to each other.

@@ -126,7 +126,11 @@ impl Context {
     /// slow. Each carries all members, so they would mostly repeat each other.
     pub(crate) fn defers_state_exchange(&self) -> bool {
         let is_limited = self.is_own_line_slow() || self.is_line_delayed() || self.starts_slowly();
-        is_limited && self.state_exchanges().next().is_some()
+        is_limited && self.is_exchanging_state()
+    }
+
+    pub(crate) fn is_exchanging_state(&self) -> bool {
+        self.state_exchanges().next().is_some()
     }
 
     /// Whether a comparison that a peer has just begun should be turned away for the same reason.

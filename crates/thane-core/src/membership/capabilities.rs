@@ -67,6 +67,9 @@ impl Capabilities {
     /// Spares the members that announce [`Self::SLOW_LINE`], and sends them updates on behalf of all
     /// others.
     pub const SPONSORS: Self = Self(1 << 14);
+    /// Fetches the user events that the response to a join leaves out. The same release introduced
+    /// both.
+    pub(crate) const FETCHES_EVENTS: Self = Self::SPONSORS;
     /// Has a line that ordinary gossip would fill. The node sets and withdraws this capability
     /// automatically.
     pub const SLOW_LINE: Self = Self(1 << 15);

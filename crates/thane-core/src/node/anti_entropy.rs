@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `push_pull` | encoding and merging full state |
 //! | `digests` | exchanges that begin with a digest |
+//! | `event_history` | sending a joining member the recent user events only once |
 //! | `log_guard` | refusing members of other logs, and moving to a successor |
 //! | `raft_log` | the same refusal, if either side has no log ID |
 //! | `leftovers` | refusing a member that is left over from a restore elsewhere |
@@ -11,6 +12,7 @@
 //! | `own_member_list` | full state that is encoded and decoded once for all nodes in a process |
 
 pub(super) mod digests;
+pub(super) mod event_history;
 mod join_queue;
 mod leftovers;
 pub(super) mod log_guard;
@@ -19,6 +21,8 @@ mod own_member_list;
 pub(super) mod push_pull;
 pub(super) mod raft_log;
 pub(super) mod trailer;
+
+use std::net::SocketAddr;
 
 use self::newcomers::Newcomers;
 use self::own_member_list::OwnMemberList;
@@ -39,5 +43,7 @@ pub(super) struct AntiEntropy {
     /// Whether a working cluster has refused this node's restored data.
     was_refused: bool,
     join_queue: join_queue::JoinQueue,
+    /// The peer that has left its user events out of a join, until this node asks for them.
+    history_source: Option<SocketAddr>,
     pub(super) last_comparison: Option<Comparison>,
 }

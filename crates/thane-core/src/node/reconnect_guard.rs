@@ -25,6 +25,7 @@ use thane_wire::stream::{PushPull, Role};
 use thane_wire::wire::{Most, wire};
 
 use super::Node;
+use super::anti_entropy::event_history::EventHistory;
 use super::anti_entropy::trailer::{self, Trailer};
 use super::serf::seeds::PLACES_MAX;
 use crate::api::delegate::{Candidate, Veto};
@@ -357,7 +358,11 @@ impl Node {
             addrs,
             voters: raft_log::active_voters(&self.cx, &self.layers),
         };
-        let message = self.state_with(false, &trailer::encode(Trailer::Seeds, &seeds));
+        let message = self.state_with(
+            false,
+            EventHistory::Included,
+            &trailer::encode(Trailer::Seeds, &seeds),
+        );
         self.cx.write_records(id, Role::Acceptor, &message);
     }
 }

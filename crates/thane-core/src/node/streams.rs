@@ -20,6 +20,7 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
 use crate::context::packets::Receiver;
 use crate::context::streams::{PROGRESS_BYTES, Purpose, Requirement, Stream};
+use crate::node::anti_entropy::event_history::EventHistory;
 use crate::node::anti_entropy::{log_guard, push_pull, raft_log};
 use crate::node::cell_guard;
 use crate::node::detector::verification::Ending;
@@ -111,14 +112,18 @@ impl Node {
 
     /// Sends the whole state.
     pub(super) fn write_state(&mut self, id: StreamId, role: Role, join: bool) {
+        self.write_state_with(id, role, join, EventHistory::Included);
+    }
+
+    fn write_state_with(&mut self, id: StreamId, role: Role, join: bool, history: EventHistory) {
         if self.cx.is_secure(id) {
             handshake::send_records_first(&mut self.cx, id);
-            let message = self.whole_state(join);
+            let message = self.whole_state(join, history);
             self.anti_entropy.local_state_bytes = message.len();
             return self.cx.write_records(id, role, &message);
         }
         let drawn = self.cx.rng.nonce();
-        let bytes = self.sealed_state(role, join, drawn);
+        let bytes = self.sealed_state(role, join, history, drawn);
         self.anti_entropy.local_state_bytes = bytes.len();
         self.cx.write_sealed(id, bytes);
     }
@@ -527,7 +532,8 @@ impl Node {
         self.detector.reach.is_reached |= !remote.header.join;
         // Reply first, so that the peer gets the table as it was before the merge, as in
         // memberlist.
-        self.write_state(id, Role::Acceptor, remote.header.join);
+        let history = self.history_for(remote);
+        self.write_state_with(id, Role::Acceptor, remote.header.join, history);
         self.cx.close(id);
         match self.merge(peer, remote, None) {
             Ok(()) => self.note_join_source(peer, remote),
@@ -649,6 +655,9 @@ impl Node {
         };
         cell_guard::admit_list(&mut self.cx, remote, *join)?;
         self.admit_exchange(remote, *join, Some(stream.peer))?;
+        if *join {
+            self.expect_history(stream.peer, remote);
+        }
         self.merge(stream.peer, remote, *op)?;
         if *join {
             log_guard::withhold_if_disputed(&mut self.cx, &mut self.detector, remote);

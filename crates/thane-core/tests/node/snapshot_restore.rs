@@ -18,7 +18,7 @@ fn restart(net: &mut Net, at: usize) -> Restored {
     written
 }
 
-fn start_with(net: &mut Net, at: usize, restored: Restored) {
+pub(crate) fn start_with(net: &mut Net, at: usize, restored: Restored) {
     net.down.remove(&at);
     let mut bench = Bench::seeded(lan(at), 900 + at as u64);
     bench.node = Node::new(lan(at), Seed::from(901 + at as u64), net.now).unwrap();

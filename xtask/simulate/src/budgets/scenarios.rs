@@ -43,7 +43,7 @@ struct Scenario {
 
 type Measuring = Pin<Box<dyn Future<Output = Result<f64>>>>;
 
-const SCENARIOS: [Scenario; 20] = [
+const SCENARIOS: [Scenario; 21] = [
     Scenario {
         name: "idle-device",
         unit: "bytes-per-second",
@@ -134,6 +134,13 @@ const SCENARIOS: [Scenario; 20] = [
         goal: 200.0,
         noise: 20.0,
         run: |world| Box::pin(first_join(world)),
+    },
+    Scenario {
+        name: "missed-events",
+        unit: "seconds",
+        goal: 45.0,
+        noise: 10.0,
+        run: |world| Box::pin(missed_events(world)),
     },
     Scenario {
         name: "slow-voter",
@@ -423,6 +430,39 @@ async fn first_join(world: World) -> Result<f64> {
         idle(40 * SECOND).await
     };
     Ok(traffic(&cluster, device..device + 1, start).await? / 1000.0)
+}
+
+/// The time until a device on a slow line can write again, after it has missed as many events as
+/// members remember. It must receive them, and must not be declared failed meanwhile.
+async fn missed_events(world: World) -> Result<f64> {
+    const EVENTS: &str = "/v1/thane/events/sale?coalesce=false";
+
+    let cluster = boot(&world, &with_shops(3)).await?;
+    let device = VOTERS;
+    cluster.stop(device, Stop::Kill).await?;
+    let send = |number| write(&cluster, Method::POST, EVENTS, letters(number, 400));
+    steadily(SECOND / 50, 512, send).await?;
+    sleep(60 * SECOND).await;
+    cluster.set_line(device, SLOWEST);
+
+    let began = Instant::now();
+    let mut unusable = Duration::ZERO;
+    let failures = count_failures(&cluster, async {
+        cluster.start(device).await?;
+        let write = || write_at(&cluster, device, Method::PUT, "/v1/kv/back", Vec::new());
+        persist("the device can write", write).await?;
+        unusable = began.elapsed();
+        idle(90 * SECOND).await
+    });
+    let failures = failures.await?;
+    ensure!(failures == 0, "{failures} members were declared failed");
+
+    let mut http = cluster.agent(device).http().await?;
+    let listed = http.send(Method::GET, "/v1/event/list", "").await?;
+    let listed: Vec<serde_json::Value> = serde_json::from_slice(&listed.body)?;
+    // The list holds no more than this.
+    ensure!(listed.len() == 256, "it has {} events", listed.len());
+    Ok(unusable.as_secs_f64())
 }
 
 /// A steady load on the consistent keys, with a voter on the slow line.

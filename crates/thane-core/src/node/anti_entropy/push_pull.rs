@@ -28,6 +28,7 @@ use crate::membership::entry::Entry;
 use crate::membership::identity::Identity;
 use crate::membership::shared_state::{Form, Listed, SharedMessage};
 use crate::node::Node;
+use crate::node::anti_entropy::event_history::EventHistory;
 use crate::node::anti_entropy::log_guard;
 use crate::node::anti_entropy::own_member_list::SHARED_MEMBERS_MIN;
 use crate::node::detector::FailureDetector;
@@ -71,24 +72,36 @@ impl Node {
 
     /// Returns a push/pull message with the full state, framed for the stream and encrypted if
     /// required.
-    pub(in crate::node) fn sealed_state(&mut self, role: Role, join: bool, drawn: Drawn) -> Bytes {
-        if let Some(bytes) = self.shared_state(role, join) {
+    pub(in crate::node) fn sealed_state(
+        &mut self,
+        role: Role,
+        join: bool,
+        history: EventHistory,
+        drawn: Drawn,
+    ) -> Bytes {
+        if let Some(bytes) = self.shared_state(role, join, history) {
             return bytes;
         }
-        let message = self.whole_state(join);
+        let message = self.whole_state(join, history);
         let nonce = self.cx.nonce(drawn, Sealed::Stream, &[&message]);
         self.cx.codec.seal_stream(role, &message, nonce).into()
     }
 
     /// Returns a push/pull message with the full state.
-    pub(in crate::node) fn whole_state(&self, join: bool) -> Vec<u8> {
+    pub(in crate::node) fn whole_state(&self, join: bool, history: EventHistory) -> Vec<u8> {
         self.state_with(
             join,
+            history,
             &self.anti_entropy.raft_log_trailer(&self.cx, &self.layers),
         )
     }
 
-    pub(in crate::node) fn state_with(&self, join: bool, trailer: &[u8]) -> Vec<u8> {
+    pub(in crate::node) fn state_with(
+        &self,
+        join: bool,
+        history: EventHistory,
+        trailer: &[u8],
+    ) -> Vec<u8> {
         let members = self.cx.table.ring().iter().map(|id| &self.cx.table[*id]);
         let records = members.map(|entry| (&**entry.identity(), entry.incarnation, entry.state));
         let known = self
@@ -99,12 +112,12 @@ impl Node {
         let status_ltimes = known
             .map(|(_, entry)| (&*entry.name, entry.status_ltime))
             .collect();
-        self.encode_state(join, records, status_ltimes, trailer)
+        self.encode_state(join, records, status_ltimes, history, trailer)
     }
 
     /// Returns the same message from the cache shared by the nodes in this process, if the cache
     /// applies.
-    fn shared_state(&mut self, role: Role, join: bool) -> Option<Bytes> {
+    fn shared_state(&mut self, role: Role, join: bool, history: EventHistory) -> Option<Bytes> {
         let interner = self.cx.config.interner.clone()?;
         let config = self.cx.codec.config();
         if self.cx.table.len() < SHARED_MEMBERS_MIN
@@ -119,7 +132,9 @@ impl Node {
             join,
             compression: config.compression,
             label: config.label.clone(),
-            user_state: self.encode_user_state(Vec::new(), false, &trailer).into(),
+            user_state: self
+                .encode_user_state(Vec::new(), false, history, &trailer)
+                .into(),
         };
         let table = &self.cx.table;
         let own_member_list = &mut self.anti_entropy.own_member_list;
@@ -134,7 +149,7 @@ impl Node {
         let status_ltimes = known
             .map(|held| (&*held.identity.name, held.status_ltime))
             .collect();
-        let message = self.encode_state(join, records, status_ltimes, &trailer);
+        let message = self.encode_state(join, records, status_ltimes, history, &trailer);
         // Nothing is encrypted here, so there is no nonce.
         let bytes = Bytes::from(self.cx.codec.seal_stream(role, &message, [0; 12]));
         interner.states(|states| states.add(member_list, form, bytes.clone()));
@@ -181,6 +196,7 @@ impl Node {
         join: bool,
         members: impl Iterator<Item = (&'a Identity, u32, State)>,
         status_ltimes: Vec<(&'a str, u64)>,
+        history: EventHistory,
         trailer: &[u8],
     ) -> Vec<u8> {
         let count = self.cx.table.known();
@@ -194,7 +210,7 @@ impl Node {
                 &mut records,
             );
         }
-        let user_state = self.encode_user_state(status_ltimes, true, trailer);
+        let user_state = self.encode_user_state(status_ltimes, true, history, trailer);
         let mut message = Vec::with_capacity(records.len() + user_state.len() + 64);
         PushPull::encode(join, count, &records, &user_state, &mut message);
         message
@@ -207,11 +223,15 @@ impl Node {
         &self,
         status_ltimes: Vec<(&str, u64)>,
         with_left: bool,
+        history: EventHistory,
         trailer: &[u8],
     ) -> Vec<u8> {
         let left = if with_left { self.cx.table.left() } else { &[] };
         let left = left.iter().map(|id| &*self.cx.table[*id].name).collect();
-        let mut user_state = self.user_state_of(status_ltimes, left, &..);
+        let mut user_state = match history {
+            EventHistory::Included => self.user_state_of(status_ltimes, left, &..),
+            EventHistory::Omitted => self.user_state_of(status_ltimes, left, &(0..0)),
+        };
         user_state.extend_from_slice(trailer);
         user_state
     }
@@ -475,7 +495,10 @@ impl Node {
                 self.serf.user_events.receive(&mut self.cx, &event);
             }
         }
-        self.rejoin.caught_up(&mut self.cx);
+        // Otherwise a later join would skip the events that this node has yet to fetch.
+        if self.anti_entropy.history_source.is_none() {
+            self.rejoin.caught_up(&mut self.cx);
+        }
     }
 
     /// Advances the Lamport clocks past the peer's. Returns false if one of them is implausibly far
