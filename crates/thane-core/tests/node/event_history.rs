@@ -105,3 +105,15 @@ fn a_late_join_does_not_skip_the_events_that_a_restarted_member_has_yet_to_fetch
     net.run(ms(2_000));
     assert_eq!(delivered(&net), EVENTS);
 }
+
+#[test]
+fn a_silent_seed_only_delays_the_fetch_even_without_gossip() {
+    let mut net = cluster(Config {
+        gossip_interval: ms(0),
+        ..config(JOINER)
+    });
+    send_events(&mut net);
+    net.silent.insert(net.addr(2));
+    join_all(&mut net, Replay::Old);
+    assert!(net.run_until(ms(15_000), |net| delivered(net) == EVENTS));
+}

@@ -5,6 +5,7 @@
 //! of its response, and the member fetches it with one ordinary exchange once its joins have ended.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use thane_wire::gossip::NodeState;
 use thane_wire::serf::SerfMessage;
@@ -19,6 +20,9 @@ use crate::timers::Timer;
 /// Maximum size of a history that is sent with a join. A separate exchange would save little, because
 /// the slowest supported line carries this much in half a second.
 const INCLUDED_BYTES_MAX: usize = 4 << 10;
+/// How often a waiting fetch checks whether the other exchanges have ended. It is below the usual
+/// gossip interval, so that missed events arrive no later than new ones.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether a full state includes the remembered user events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +71,7 @@ impl Node {
     pub(in crate::node) fn fetch_history(&mut self) {
         // Another exchange may be fetching them already, or be a join that must not time out.
         if self.cx.is_exchanging_state() {
-            let retry = self.cx.now + self.cx.config.gossip_interval;
+            let retry = self.cx.now + CHECK_INTERVAL;
             self.cx.timers.set(retry, Timer::FetchEventHistory);
             return;
         }
