@@ -92,8 +92,8 @@ impl Node {
         &self.inner.networks
     }
 
-    /// The current time on the node's clock, which starts with the node. [`Member::state_since`]
-    /// and the times in [`Evidence`] and [`crate::Cause`] use this clock.
+    /// The current time on the node's clock, which starts with the node. The times in
+    /// [`crate::Member::state_since`], [`crate::Evidence`] and [`crate::Cause`] use this clock.
     pub fn now(&self) -> Time {
         Time::from_start(self.inner.start.elapsed())
     }
