@@ -74,6 +74,20 @@ fn a_join_through_three_peers_transfers_the_history_once() {
     }
 }
 
+/// After a restart, the join through the seeds follows the first response to the rejoin.
+#[test]
+fn a_joiner_that_already_knows_members_transfers_the_history_at_most_once() {
+    let mut net = cluster(config(JOINER));
+    join_all(&mut net, Replay::Ignore);
+    send_events(&mut net);
+    let before = bytes_from_peers(&net);
+
+    join_all(&mut net, Replay::Ignore);
+    net.run(ms(1_000));
+    let bytes = bytes_from_peers(&net) - before;
+    assert!(bytes < 2 * HISTORY_BYTES, "{bytes} bytes");
+}
+
 #[test]
 fn an_earlier_release_receives_the_history_with_its_join() {
     let earlier = config(JOINER);
@@ -104,6 +118,63 @@ fn a_late_join_does_not_skip_the_events_that_a_restarted_member_has_yet_to_fetch
     join_all(&mut net, Replay::Ignore);
     net.run(ms(2_000));
     assert_eq!(delivered(&net), EVENTS);
+}
+
+/// Sends one event whose gossip does not reach the joiner, which no stream reaches either.
+fn send_missed_event(net: &mut Net) {
+    net.down.insert(JOINER);
+    let sender = &mut net.nodes[0].node;
+    sender.user_event(net.now, "new", &[], false).unwrap();
+    net.run(ms(1_500));
+    net.down.remove(&JOINER);
+}
+
+#[test]
+fn a_late_seed_does_not_skip_the_events_since_the_first_response() {
+    for has_history in [false, true] {
+        let mut net = cluster(config(JOINER));
+        if has_history {
+            send_events(&mut net);
+        }
+        net.late.insert(net.addr(2));
+        join_all(&mut net, Replay::Ignore);
+        send_missed_event(&mut net);
+        assert_eq!(delivered(&net), 0);
+
+        net.late.clear();
+        net.run(ms(2_000));
+        assert_eq!(delivered(&net), 1, "with history: {has_history}");
+    }
+}
+
+/// An agent repeats its first join while that is still waiting for its seeds.
+#[test]
+fn a_stalled_join_does_not_skip_the_events_since_a_later_one() {
+    let mut net = cluster(config(JOINER));
+    net.silent.extend(PEERS.map(|at| net.addr(at)));
+    join_all(&mut net, Replay::Ignore);
+    net.silent.clear();
+    join_all(&mut net, Replay::Ignore);
+    send_missed_event(&mut net);
+
+    join_all(&mut net, Replay::Ignore);
+    net.run(ms(2_000));
+    assert_eq!(delivered(&net), 1);
+}
+
+#[test]
+fn a_late_seed_in_another_cluster_brings_no_history() {
+    let mut net = Net::new((0..=JOINER).map(config));
+    net.join(1, 0);
+    send_events(&mut net);
+    net.late.extend([net.addr(0), net.addr(1)]);
+    join_all(&mut net, Replay::Ignore);
+    net.run(ms(1_000));
+
+    net.late.clear();
+    net.run(ms(2_000));
+    assert!(net.status(JOINER, "n0").is_some());
+    assert_eq!(delivered(&net), 0);
 }
 
 #[test]

@@ -19,6 +19,10 @@ pub(crate) struct Net {
     pub(crate) no_udp: BTreeSet<SocketAddr>,
     /// Addresses to which a stream neither opens nor fails.
     pub(crate) silent: BTreeSet<SocketAddr>,
+    /// Addresses to which a stream opens only once they are removed from this set.
+    pub(crate) late: BTreeSet<SocketAddr>,
+    /// The streams that wait for such an address, with their dialers.
+    waiting_dials: Vec<(usize, StreamId, SocketAddr)>,
     /// Two addresses whose packets to each other are lost.
     pub(crate) lost_between: Option<(SocketAddr, SocketAddr)>,
     /// Addresses that can reach only each other, by packet or stream.
@@ -50,6 +54,8 @@ impl Net {
             down: BTreeSet::new(),
             no_udp: BTreeSet::new(),
             silent: BTreeSet::new(),
+            late: BTreeSet::new(),
+            waiting_dials: Vec::new(),
             lost_between: None,
             cut_off: Vec::new(),
             packets: Vec::new(),
@@ -112,6 +118,9 @@ impl Net {
 
     /// Delivers messages until no node has any left to send.
     pub(crate) fn pump(&mut self) {
+        for (at, stream, to) in std::mem::take(&mut self.waiting_dials) {
+            self.connect(at, stream, self.addr(at), to);
+        }
         loop {
             let mut idle = true;
             for at in 0..self.nodes.len() {
@@ -186,6 +195,9 @@ impl Net {
     fn connect(&mut self, at: usize, stream: StreamId, from: SocketAddr, to: SocketAddr) {
         if self.silent.contains(&to) {
             return;
+        }
+        if self.late.contains(&to) {
+            return self.waiting_dials.push((at, stream, to));
         }
         let reachable = self.at_address(to).filter(|_| !self.apart(from, to));
         let accepted = reachable.and_then(|peer| {

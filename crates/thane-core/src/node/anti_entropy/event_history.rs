@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use thane_wire::gossip::NodeState;
+use thane_wire::gossip::{NodeState, NodeStateKind};
 use thane_wire::serf::SerfMessage;
 use thane_wire::stream::PushPull;
 
@@ -42,15 +42,15 @@ impl Node {
         }
     }
 
-    /// An exchange does not name its sender. It is known only by its identity, or if it lists no
-    /// other member.
+    /// An exchange does not name its sender. Without an identity, it could be any member that the
+    /// exchange lists as alive.
     fn will_fetch_history(&self, request: &PushPull) -> bool {
-        let is_sender = |record: &NodeState<'_>| match self.cx.sender() {
+        let may_be_sender = |record: &NodeState<'_>| match self.cx.sender() {
             Some(sender) => *record.name == *sender.name,
-            None => request.header.nodes == 1,
+            None => record.state == NodeStateKind::Alive,
         };
-        let sender = request.nodes().flatten().find(is_sender);
-        sender.is_some_and(|record| knows_omission(&record))
+        let mut senders = request.nodes().flatten().filter(may_be_sender).peekable();
+        senders.peek().is_some() && senders.all(|record| knows_omission(&record))
     }
 
     /// Arranges to fetch the events that the response to a join may have left out.

@@ -283,7 +283,7 @@ impl Node {
         let via = Path::PushPull(peer);
         let own_name = self.cx.own_name();
         // Check this before merging, since afterward every member is known.
-        let is_history = self.declines_history_of(remote, part_of);
+        let is_history = self.declines_history_of(peer, remote, part_of);
         self.detector.catching_up = is_new_only_locally(&self.cx);
         if self.detector.catching_up {
             self.cx.table.expect(remote.header.nodes);
@@ -483,6 +483,7 @@ impl Node {
         self.merge_intents(&state, Path::PushPull(peer));
         if is_history {
             self.serf.user_events.ignore_before(state.event_ltime);
+            self.note_skipped_history(peer, remote);
         }
         for slot in state.events.into_iter().flatten().flatten() {
             for (name, payload) in slot.events {

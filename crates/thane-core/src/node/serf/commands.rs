@@ -1,13 +1,14 @@
 //! Asynchronous commands: join, leave, force-leave and setting tags. Each is an [`Op`] that
 //! completes with [`Output::Done`].
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::gossip::ip_from_bytes;
+use thane_wire::CollectExt;
+use thane_wire::gossip::{NodeStateKind, ip_from_bytes};
 use thane_wire::limits::META_BYTES_MAX;
 use thane_wire::serf::{Leave, SerfMessage};
 use thane_wire::stream::PushPull;
@@ -111,6 +112,9 @@ enum Past {
         /// Members discovered since the join began, other than through a member of the original
         /// cluster.
         met: BTreeSet<Arc<str>>,
+        /// The join's addresses, and whether each belongs to a cluster whose history has already
+        /// been skipped.
+        skipped: BTreeMap<SocketAddr, bool>,
     },
 }
 
@@ -287,6 +291,7 @@ impl Node {
             Replay::Ignore => Past::Declined {
                 has_cluster: self.cx.has_cluster,
                 met: BTreeSet::new(),
+                skipped: waiting.iter().map(|it| (it.addr, false)).collect_map(),
             },
             Replay::Old => Past::Wanted,
         };
@@ -391,14 +396,15 @@ impl Node {
     /// is the command that started the exchange, if any.
     ///
     /// A join can keep running long after it has found the cluster, because another address does
-    /// not respond. During that time, events in unrelated exchanges with members it has already
-    /// found are not history.
+    /// not respond. During that time, events in exchanges with members it has already found are not
+    /// history.
     ///
     /// Differs from Serf: there, every exchange that is part of a join skips events, even with a
     /// member of this node's own cluster, so that member's latest event is never delivered. An
     /// exchange that the peer starts does not skip them.
     pub(in crate::node) fn declines_history_of(
         &self,
+        peer: SocketAddr,
         remote: &PushPull,
         part_of: Option<OpId>,
     ) -> bool {
@@ -416,19 +422,57 @@ impl Node {
         if is_familiar || self.rejoin.is_owed_events(&self.cx) {
             return false;
         }
-        let no_members = BTreeSet::new();
-        self.ops.iter().any(|(id, op)| match &op.stage {
-            Stage::Joining(Joining {
-                past: Past::Declined { .. },
-                contacted: 1..,
-                ..
-            }) if part_of != Some(*id) => !self.shares_member(remote, &no_members),
-            Stage::Joining(Joining {
-                past: Past::Declined { has_cluster, met },
-                ..
-            }) => !(*has_cluster && self.shares_member(remote, met)),
-            _ => false,
+        self.ops.iter().any(|(id, op)| {
+            let Stage::Joining(joining) = &op.stage else {
+                return false;
+            };
+            let Past::Declined {
+                has_cluster,
+                met,
+                skipped,
+            } = &joining.past
+            else {
+                return false;
+            };
+            if skipped.get(&peer) == Some(&true) {
+                return false;
+            }
+            let has_found_cluster = joining.contacted > 0 || skipped.values().any(|it| *it);
+            if has_found_cluster && part_of != Some(*id) {
+                return !self.shares_member(remote, &BTreeSet::new());
+            }
+            !(*has_cluster && self.shares_member(remote, met))
         })
+    }
+
+    /// Notes which addresses of the joins in progress belong to a peer's cluster, whose history has
+    /// been skipped. A later response from one of them may have events from after the join.
+    ///
+    /// Only the peer's own list counts. Gossip could introduce a member of another cluster before
+    /// its response arrives.
+    pub(in crate::node) fn note_skipped_history(&mut self, peer: SocketAddr, remote: &PushPull) {
+        // This node's own list may come from gossip alone.
+        if self.cx.is_own_address(peer) {
+            return;
+        }
+        for op in self.ops.values_mut() {
+            let Stage::Joining(Joining {
+                past: Past::Declined { skipped, .. },
+                ..
+            }) = &mut op.stage
+            else {
+                continue;
+            };
+            let records = remote.nodes().flatten();
+            for record in records.filter(|it| it.state == NodeStateKind::Alive) {
+                let port = self.cx.port_of(record.port);
+                let ip = ip_from_bytes(record.addr);
+                let addr = ip.map(|ip| SocketAddr::new(ip.to_canonical(), port));
+                if let Some(is_skipped) = addr.and_then(|addr| skipped.get_mut(&addr)) {
+                    *is_skipped = true;
+                }
+            }
+        }
     }
 
     /// Returns whether a join in progress is skipping a cluster's history but does not yet know
@@ -531,6 +575,7 @@ impl Node {
                     Past::Declined {
                         has_cluster: true,
                         met,
+                        ..
                     },
                 ..
             }) = &mut op.stage
