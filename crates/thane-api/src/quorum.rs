@@ -6,6 +6,10 @@ use thane_wire::rpc::{OrderVoter, VoterState};
 /// The problem of a voter whose vote belongs to a disk that it no longer has.
 pub const NEW_DISK: &str = "it started with an empty data directory and has no vote yet";
 
+/// The problem of a voter that is in contact with the leader, which still cannot count on it.
+pub const TOO_SLOW: &str =
+    "it is connected to the leader, but is downloading a snapshot or responds too slowly";
+
 /// Whether this is a leader that the agent cannot reach, and knows only from the followers'
 /// reports. Only the leader knows any lag.
 pub fn is_unreached_leader(voter: &OrderVoter) -> bool {

@@ -364,6 +364,12 @@ impl<M: Member> VoterConnection<M> {
         }
         self.update(vote, |follower| follower.receiving = last);
         let state = self.network.member.offload(move || state.encode()).await;
+        tracing::info!(
+            target: "thane::order",
+            "sending a snapshot of {} bytes to {}, which is too far behind for the log",
+            state.len(),
+            self.name
+        );
         let response = self.install(vote, meta, state).await;
         match response? {
             VoterResponse::InstallSnapshot(theirs) if theirs == vote => {

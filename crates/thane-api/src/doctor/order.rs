@@ -8,7 +8,7 @@ use thane_wire::rpc::{Member, MemberStatus, OrderVoter, VoterState};
 use super::finding::Finding;
 use super::view::View;
 use crate::documents::order::free_space;
-use crate::quorum::{NEW_DISK, Outlook, is_unreached_leader};
+use crate::quorum::{NEW_DISK, Outlook, TOO_SLOW, is_unreached_leader};
 use thane::topics::authority::{LOST_LOG, REVERTED_DISK};
 
 /// Maximum acceptable disk write latency in microseconds. A slower disk delays all publishers.
@@ -173,6 +173,12 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
             "Every member must be able to open TCP connections to the gossip port of every voter. \
              Check the firewalls and routes from this host to the leader. A voter does not report \
              itself as ready until this is fixed.",
+        )),
+        Some(VoterState::Unreachable) if problem == TOO_SLOW => findings.push(warning(
+            "order-link",
+            format!("is a voter, and {problem}, so the cluster tolerates fewer failures"),
+            "Do not stop another voter until it has caught up. If this lasts, its link is too slow \
+             for the rate of writes: write less, or move the voter to a faster link.",
         )),
         Some(VoterState::Follows | VoterState::Unreachable) if !problem.is_empty() => findings.push(warning(
             "order-link",

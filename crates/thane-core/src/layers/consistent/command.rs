@@ -172,8 +172,8 @@ pub enum Why {
     Exists,
     /// The store is at capacity.
     #[error(
-        "the consistent key space is full, or has 16,384 sessions; delete keys, or run 'thane \
-         voters resize'"
+        "the consistent key space is full, or has 16,384 sessions; if it is full, delete keys or \
+         run 'thane voters resize', and otherwise end unused sessions"
     )]
     Full,
     /// The command exceeds a limit, or comes from a later release.

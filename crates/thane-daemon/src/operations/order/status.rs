@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use thane::topics::authority::{Card, Voter, VoterStatus};
 use thane::{CollectExt, Node};
-use thane_api::quorum::{NEW_DISK, distinct_voters};
+use thane_api::quorum::{NEW_DISK, TOO_SLOW, distinct_voters};
 use thane_wire::rpc::{OrderVoter, VoterState};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -239,12 +239,9 @@ impl Reports {
                 (Some(NEW_DISK), _) if !has_vote => (VoterState::Learns, None),
                 (Some(problem), _) => (VoterState::Rests, Some(problem.to_owned())),
                 _ if !has_vote => (VoterState::Learns, None),
-                (None, Some(leader)) if !is_reached => (
-                    VoterState::Unreachable,
-                    Some(format!(
-                        "it is running, but has no working connection to the leader {leader}"
-                    )),
-                ),
+                (None, Some(leader)) if !is_reached => {
+                    (VoterState::Unreachable, Some(why_unreached(status, leader)))
+                }
                 _ => {
                     let others = cut.get(name.as_str());
                     (
@@ -292,6 +289,17 @@ fn has_majority(status: &VoterStatus) -> bool {
 /// Whether a voter has a vote and is reachable, according to this status.
 fn reaches(status: &VoterStatus, name: &str) -> bool {
     distinct_voters(&status.voters).any(|it| it.name == name && it.has_vote && it.is_reached)
+}
+
+/// Why the leader cannot count on a voter that is running.
+fn why_unreached(status: Option<&VoterStatus>, leader: &str) -> String {
+    let is_connected =
+        |status: &VoterStatus| status.leader.as_deref() == Some(leader) && reaches(status, leader);
+    if status.is_some_and(is_connected) {
+        TOO_SLOW.to_owned()
+    } else {
+        format!("it is running, but has no working connection to the leader {leader}")
+    }
 }
 
 /// Why a voter could not vote now, according to its own status. Of the disks with its name, it
@@ -464,6 +472,19 @@ mod tests {
         assert!(reports(&["a b c", "a b c", "-"]).disagree());
         assert!(!reports(&["a b c!", "a b c!", "-"]).disagree());
         assert!(!reports(&["a b c"; 3]).disagree());
+    }
+
+    #[test]
+    fn a_voter_in_contact_with_the_leader_is_not_reported_as_cut_off() {
+        let problem_of_c = |reports: &Reports| reports.describe(0).remove(2).problem;
+        let mut loading = reports(&["a b c!", "a b c", "a b c"]);
+        assert_eq!(problem_of_c(&loading), TOO_SLOW);
+        assert_eq!(summary(&loading), ("leads follows unreachable".into(), 0));
+
+        // A firewall drops only the leader's connections.
+        let own = loading.statuses.get_mut("c").and_then(Option::as_mut);
+        own.unwrap().leader = None;
+        assert!(problem_of_c(&loading).contains("no working connection"));
     }
 
     #[test]
