@@ -62,7 +62,7 @@ use crate::streams::Streams;
 /// Maximum number of long-running commands in progress. At this limit, the driver stops accepting
 /// commands.
 const PENDING_MAX: usize = 1024;
-/// Maximum number of events published before the driver stops reading packets to let subscribers
+/// Maximum number of events published before the driver stops reading input to let subscribers
 /// catch up. One packet may cause dozens of events, and a subscriber's queue holds only
 /// [`crate::EVENT_QUEUE_MAX`].
 const EVENTS_AT_ONCE_MAX: u64 = 128;
@@ -328,7 +328,11 @@ impl Driver {
             }
             self.receive_disk_results();
             self.end_long_turn().await;
-            let mut busy = self.receive_packets() | self.receive_stream_events();
+            // One state exchange can fill half of a subscriber's queue, so packets must leave room.
+            self.let_others_read().await;
+            let mut busy = self.receive_packets();
+            self.let_others_read().await;
+            busy |= self.receive_stream_events();
             self.end_long_turn().await;
             busy |= self.receive_commands();
             self.end_long_turn().await;

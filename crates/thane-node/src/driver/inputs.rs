@@ -62,12 +62,13 @@ impl Driver {
 
     /// Processes pending stream events. Returns true if there may be more.
     pub(super) fn receive_stream_events(&mut self) -> bool {
+        let published = self.published;
         for _ in 0..STREAM_EVENTS_AT_ONCE_MAX {
             match self.streams.events.try_recv() {
                 Ok(event) => self.stream_event(event),
                 Err(_none) => return false,
             }
-            if self.is_turn_over() {
+            if self.is_turn_over() || self.published - published >= EVENTS_AT_ONCE_MAX {
                 break;
             }
         }
