@@ -124,6 +124,7 @@ pub struct Config {
     /// How long an intent about an unknown member is kept. Default 5 min.
     pub recent_intent_timeout: Duration,
     /// Number of Lamport times for which user events are remembered, to detect duplicates. Default 512.
+    /// During a burst, older events are remembered for a few seconds too.
     pub event_buffer_size: usize,
     /// Number of Lamport times for which queries are remembered, to detect duplicates. Default 512.
     pub query_buffer_size: usize,

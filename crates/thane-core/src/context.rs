@@ -23,6 +23,7 @@ pub(crate) mod observers;
 pub(crate) mod packets;
 pub(crate) mod partition_check;
 pub(crate) mod queues;
+pub(crate) mod receipts;
 pub(crate) mod recent_intents;
 pub(crate) mod ring;
 pub(crate) mod search;
@@ -151,6 +152,7 @@ pub(crate) struct Context {
     pub(crate) line: line::Line,
     pub(crate) slow_lines: slow_lines::SlowLines,
     pub(crate) send_window: send_window::SendWindow,
+    pub(crate) receipts: receipts::Receipts,
     /// The last address that sent an HTTP request to the gossip port.
     pub(crate) last_http_client: Option<IpAddr>,
     /// `None` while identities are off.
@@ -259,6 +261,7 @@ impl Context {
             line: line::Line::default(),
             slow_lines: slow_lines::SlowLines::default(),
             send_window: send_window::SendWindow::default(),
+            receipts: receipts::Receipts::default(),
             last_http_client: None,
             identities: None,
             statements: BroadcastQueue::new(seed),

@@ -730,6 +730,7 @@ impl Node {
                 .gossip_tick(&mut self.cx, &mut self.layers),
             Timer::SpreadNow => Dissemination::spread_delayed(&mut self.cx),
             Timer::Rush => self.dissemination.rush_tick(&mut self.cx),
+            Timer::Receipts => self.cx.request_receipts(),
             Timer::MissingEvents => {
                 let may_compare = self.may_compare();
                 self.serf
@@ -745,7 +746,10 @@ impl Node {
             Timer::StreamDeadline { stream } => self.stream_deadline(stream),
             Timer::ReapTick => self.serf.reap_tick(&mut self.cx),
             Timer::ReconnectTick => Serf::reconnect_tick(&mut self.cx),
-            Timer::QueueTick => Dissemination::queue_tick(&mut self.cx),
+            Timer::QueueTick => {
+                Dissemination::queue_tick(&mut self.cx);
+                self.serf.user_events.forget_old(self.cx.now);
+            }
             Timer::OpStage { op } => self.op_stage_ended(op),
             Timer::QueryEnd { ltime, id } => {
                 self.serf.queries.over(&mut self.cx, (ltime, id));

@@ -41,6 +41,8 @@ pub(crate) enum Timer {
     SpreadNow,
     /// Send user events and queries that have backed up in their queues.
     Rush,
+    /// Send this node's user events to the member that confirms them.
+    Receipts,
     /// Look for user events that did not arrive.
     MissingEvents,
     /// Fetch the user events that a join has left out.

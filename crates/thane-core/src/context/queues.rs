@@ -201,6 +201,9 @@ impl Context {
     /// Queues a user event or query that originates from this node.
     pub(crate) fn queue_ours(&mut self, queue: Queue, message: &[u8]) {
         self.note_own_message();
+        if queue == Queue::Events {
+            self.require_receipt(self.shared(None, &frame(message)));
+        }
         self.queue_with(queue, message, BroadcastQueue::queue_ours);
     }
 

@@ -99,7 +99,9 @@ impl Context {
             return Ok(());
         }
         let mut retry_after = pace.wait(self.now, self.allowance(remembered));
-        if waiting >= (remembered / WAITING_SHARE).max(1) {
+        let is_queue_full = waiting >= (remembered / WAITING_SHARE).max(1);
+        let awaits_receipts = queue == Queue::Events && self.receipts.is_window_full();
+        if is_queue_full || awaits_receipts {
             retry_after = retry_after.max(self.config.gossip_interval.mul_f64(RUSH_GAP));
         }
         if retry_after.is_zero() {
@@ -129,8 +131,8 @@ impl Context {
         }
     }
 
-    /// Returns whether a message that is too old is probably a late copy of one that was already
-    /// delivered.
+    /// Returns whether a burst has recently passed. An old message is then a late copy, rather than
+    /// a sign of a clock that was rolled back.
     pub(crate) fn expects_late_copies(&self) -> bool {
         self.send_rate
             .crowded

@@ -70,6 +70,8 @@ impl Capabilities {
     /// Fetches the user events that the response to a join leaves out. The same release introduced
     /// both.
     pub(crate) const FETCHES_EVENTS: Self = Self::SPONSORS;
+    /// Retains the user events of a burst for members that have stalled. It shares that bit too.
+    pub(crate) const RETAINS_EVENTS: Self = Self::SPONSORS;
     /// Has a line that ordinary gossip would fill. The node sets and withdraws this capability
     /// automatically.
     pub const SLOW_LINE: Self = Self(1 << 15);

@@ -122,7 +122,7 @@ impl Node {
             (
                 "remembered times of user events",
                 event_times,
-                self.cx.config.event_buffer_size,
+                self.serf.user_events.buffer().times_max() as usize,
             ),
             (
                 "bytes of remembered user events",

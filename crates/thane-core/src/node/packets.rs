@@ -247,6 +247,7 @@ impl Node {
             || self.cx.partition_check_acked(ack.seq)
             || self.cx.line_test_acked(ack.seq)
             || self.cx.window_ping_acked(ack.seq)
+            || self.cx.receipts.acked(ack.seq, self.cx.now)
             || self.own_line.acked(ack.seq)
         {
             return;

@@ -13,6 +13,7 @@ mod delegate;
 mod detector;
 mod digests;
 mod dissemination;
+mod event_floods;
 mod event_history;
 mod habits;
 mod held;

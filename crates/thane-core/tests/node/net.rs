@@ -25,12 +25,45 @@ pub(crate) struct Net {
     waiting_dials: Vec<(usize, StreamId, SocketAddr)>,
     /// Two addresses whose packets to each other are lost.
     pub(crate) lost_between: Option<(SocketAddr, SocketAddr)>,
+    /// An address whose packets are lost beyond a rate.
+    pub(crate) uplink: Option<Uplink>,
     /// Addresses that can reach only each other, by packet or stream.
     pub(crate) cut_off: Vec<SocketAddr>,
     /// All packets delivered or lost: from, to, bytes.
     pub(crate) packets: Vec<(SocketAddr, SocketAddr, Vec<u8>)>,
     links: BTreeMap<(usize, StreamId), (usize, StreamId)>,
     pub(crate) now: Time,
+}
+
+/// A line that drops the packets which would wait in its queue for too long. It delays none.
+pub(crate) struct Uplink {
+    from: SocketAddr,
+    bytes_per_second: u32,
+    busy_until: Time,
+}
+
+impl Uplink {
+    const QUEUE: Duration = Duration::from_millis(50);
+
+    pub(crate) fn new(from: SocketAddr, bytes_per_second: u32) -> Self {
+        Self {
+            from,
+            bytes_per_second,
+            busy_until: Time::ZERO,
+        }
+    }
+
+    fn drops(&mut self, from: SocketAddr, bytes: usize, now: Time) -> bool {
+        if from != self.from {
+            return false;
+        }
+        if self.busy_until.since(now) > Self::QUEUE {
+            return true;
+        }
+        let time = Duration::from_secs(bytes as u64) / self.bytes_per_second;
+        self.busy_until = self.busy_until.max(now) + time;
+        false
+    }
 }
 
 /// A LAN node named after its index: `n0`, `n1`, ...
@@ -57,6 +90,7 @@ impl Net {
             late: BTreeSet::new(),
             waiting_dials: Vec::new(),
             lost_between: None,
+            uplink: None,
             cut_off: Vec::new(),
             packets: Vec::new(),
             links: BTreeMap::new(),
@@ -149,7 +183,10 @@ impl Net {
             let cut = self
                 .lost_between
                 .is_some_and(|(a, b)| (a, b) == (from, to) || (b, a) == (from, to));
+            let uplink = self.uplink.as_mut();
+            let overflows = uplink.is_some_and(|line| line.drops(from, packet.len(), self.now));
             if cut
+                || overflows
                 || self.apart(from, to)
                 || self.no_udp.contains(&from)
                 || self.no_udp.contains(&to)

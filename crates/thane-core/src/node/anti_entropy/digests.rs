@@ -81,13 +81,14 @@ impl Node {
     }
 
     /// Returns a digest of this node's whole state, including the remembered user events in the
-    /// given range of Lamport times.
+    /// given range of Lamport times. A range without an end covers only the recent events.
     fn digest(&self, events: Range<u64>) -> Digest {
-        let first = self
-            .serf
-            .user_events
-            .buffer()
-            .first_remembered(self.serf.user_events.time());
+        let buffer = self.serf.user_events.buffer();
+        let clock = self.serf.user_events.time();
+        let first = match events.end {
+            u64::MAX => buffer.first_recent(clock),
+            _ => buffer.first_retained(clock),
+        };
         let event_times: Range<u64> = events.start.max(first)..events.end;
         let members = self
             .cx
@@ -101,7 +102,7 @@ impl Node {
                 self.serf.user_events.time(),
                 self.serf.queries.time(),
             ],
-            events: self.serf.user_events.buffer().digest(&event_times),
+            events: buffer.digest(&event_times),
             event_times,
         }
     }

@@ -228,8 +228,10 @@ impl Node {
     ) -> Vec<u8> {
         let left = if with_left { self.cx.table.left() } else { &[] };
         let left = left.iter().map(|id| &*self.cx.table[*id].name).collect();
+        let events = &self.serf.user_events;
+        let recent = events.buffer().first_recent(events.time())..;
         let mut user_state = match history {
-            EventHistory::Included => self.user_state_of(status_ltimes, left, &..),
+            EventHistory::Included => self.user_state_of(status_ltimes, left, &recent),
             EventHistory::Omitted => self.user_state_of(status_ltimes, left, &(0..0)),
         };
         user_state.extend_from_slice(trailer);
@@ -496,6 +498,7 @@ impl Node {
                 self.serf.user_events.receive(&mut self.cx, &event);
             }
         }
+        self.serf.user_events.exchanged(&mut self.cx);
         // Otherwise a later join would skip the events that this node has yet to fetch.
         if self.anti_entropy.history_source.is_none() {
             self.rejoin.caught_up(&mut self.cx);

@@ -3,44 +3,34 @@
 //! Source: Serf `serf.go` (`UserEvent`, handleUserEvent).
 
 mod buffer;
+mod catch_up;
+mod repair;
 mod sends;
 mod volleys;
-
-use std::ops::Range;
 
 use bytes::Bytes;
 use thane_wire::serf::{SerfMessage, UserEvent as UserEventMessage};
 
 use self::buffer::Verdict;
 pub(crate) use self::buffer::{EVENT_BUFFER_BYTES_MAX, EventBuffer};
+use self::repair::Repair;
 pub(crate) use self::sends::sender;
 use self::sends::{Extra, ID_BYTES, SendId, Sends};
 use self::volleys::Volleys;
 use crate::api::event::{Event, UserEvent};
-use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{CommandError, Output};
 use crate::config::USER_EVENT_BYTES_MAX;
 use crate::context::Context;
-use crate::context::packets::Receiver;
 use crate::context::queues::Queue;
-use crate::context::slow_lines::is_slow;
-use crate::context::streams::Purpose;
 use crate::gossip::broadcast_queue::PART_BYTES;
 use crate::gossip::lamport::{LamportClock, LamportJump};
 use crate::layer::Heard;
 use crate::membership::entry::Entry;
 use crate::snapshot::SeenEvent;
-use crate::timers::Timer;
 use crate::util::digest::mix;
+use crate::util::time::Time;
 
-/// How long a missing event may still be in flight, as a fraction of the gossip interval.
-const IN_FLIGHT_SHARE: f64 = 0.5;
-/// Maximum number of members queried for missing events before giving up.
-const ASKED_MAX: u32 = 3;
-/// During a sustained burst, events are compared each time this fraction (1/n) of the remembered
-/// range has arrived.
-const COMPARED_SHARE: u64 = 4;
 /// An event may share other events' Lamport time only if it is in the newest fraction (1/n) of the
 /// remembered range.
 const REMEMBERED_SHARE: u64 = 8;
@@ -52,17 +42,7 @@ pub(crate) struct UserEvents {
     buffer: EventBuffer,
     volleys: Volleys,
     sends: Sends,
-    missing: Missing,
-}
-
-/// The range of Lamport times in which events may be missing.
-#[derive(Debug, Default)]
-struct Missing {
-    /// The end of the range being searched, or `None` if no search is running.
-    until: Option<u64>,
-    /// The time before which nothing is considered missing.
-    from: u64,
-    asked: u32,
+    repair: Repair,
 }
 
 impl UserEvents {
@@ -73,7 +53,7 @@ impl UserEvents {
             buffer: EventBuffer::new(size),
             volleys: Volleys::default(),
             sends: Sends::default(),
-            missing: Missing::default(),
+            repair: Repair::default(),
         }
     }
 
@@ -192,7 +172,7 @@ impl UserEvents {
         } else if heard == Heard::Again && is_new {
             let clock = self.clock.time();
             let is_too_old = event.ltime > self.buffer.declined()
-                && event.ltime < self.buffer.first_remembered(clock)
+                && event.ltime < self.buffer.first_recent(clock)
                 && !cx.expects_late_copies();
             if is_too_old || self.sends.has_duplicate(id, event) {
                 let mut message = Vec::new();
@@ -282,7 +262,10 @@ impl UserEvents {
         }
         let clock = self.clock.time();
         cx.clock_ran(Queue::Events, clock - before);
-        match self.buffer.admit(ltime, clock, name, payload) {
+        match self
+            .buffer
+            .admit(event, clock, cx.now, cx.expects_late_copies())
+        {
             Verdict::News if is_delivered => {
                 cx.counters.user_events_duplicate += 1;
                 Heard::News
@@ -300,7 +283,7 @@ impl UserEvents {
                     payload,
                     coalesce,
                 })));
-                self.schedule_search_if_burst(cx, ltime);
+                self.repair.note_event(cx, ltime);
                 Heard::News
             }
             Verdict::Duplicate => {
@@ -330,62 +313,20 @@ impl UserEvents {
         }
     }
 
-    // ---- missing events ----
-
-    /// Schedules a search for missing events if a new event arrives during a burst.
-    fn schedule_search_if_burst(&mut self, cx: &mut Context, ltime: u64) {
-        if self.missing.until.is_none() && cx.hurries() {
-            self.missing.until = Some(ltime);
-            schedule_search(cx);
-        }
-    }
-
     /// Looks for missing events.
     pub(crate) fn search_missing(&mut self, cx: &mut Context, may_compare: bool) {
-        if cx.defers_state_exchange() {
-            return schedule_search(cx);
-        }
-        let Some(until) = self.missing.until.take() else {
-            return;
-        };
-        let remembered = cx.config.event_buffer_size as u64;
-        // The peer may already have forgotten the oldest events.
-        let oldest = self
-            .clock
-            .time()
-            .saturating_sub(remembered - remembered / 8);
-        let from = self.missing.from.max(oldest);
-        let newest = self.buffer.newest();
-        let is_due = newest <= until || until.saturating_sub(from) >= remembered / COMPARED_SHARE;
-        let next = if is_due && self.ask(cx, oldest..until.saturating_add(1), from, may_compare) {
-            until
-        } else {
-            if is_due {
-                self.missing.from = until;
-                self.missing.asked = 0;
-            }
-            if newest <= until {
-                return;
-            }
-            newest
-        };
-        self.missing.until = Some(next);
-        schedule_search(cx);
+        let clock = self.clock.time();
+        self.repair.search(cx, &self.buffer, clock, may_compare);
     }
 
-    /// Requests missing events from a member. A member that supports digests is always queried
-    /// once. That member may have missed the same events, so the times before `from` are compared
-    /// again too. Other members are queried only if some time from `from` onward has no event at
-    /// all. Returns whether such a gap calls for another search.
-    fn ask(&mut self, cx: &mut Context, times: Range<u64>, from: u64, may_compare: bool) -> bool {
-        // Not every Lamport time has an event, so a gap that persists is not a real loss.
-        if self.missing.asked == ASKED_MAX {
-            return false;
-        }
-        let has_gap = self.buffer.has_gap(from, times.end);
-        let is_asked = compare(cx, times, (self.missing.asked == 0, has_gap), may_compare);
-        self.missing.asked += u32::from(is_asked);
-        is_asked && has_gap
+    /// Checks for missing events after a state exchange, which may have advanced the clock.
+    pub(crate) fn exchanged(&mut self, cx: &mut Context) {
+        self.repair.note_clock(cx, &self.buffer, self.clock.time());
+    }
+
+    /// Frees the events that were retained during a burst, even if no event follows it.
+    pub(crate) fn forget_old(&mut self, now: Time) {
+        self.buffer.forget_old(self.buffer.newest(), now);
     }
 }
 
@@ -403,42 +344,4 @@ fn send_back(cx: &mut Context, to: u32, message: &[u8]) {
     if let Some((to, name)) = found.map(|(_, entry)| (entry.reached_at(), entry.name.clone())) {
         cx.send_serf_directly(to, &name, message);
     }
-}
-
-/// Schedules [`UserEvents::search_missing`] for when events in flight should have arrived.
-fn schedule_search(cx: &mut Context) {
-    let wait = cx.config.gossip_interval.mul_f64(IN_FLIGHT_SHARE);
-    cx.timers.set(cx.now + wait, Timer::MissingEvents);
-}
-
-/// Requests the events in a range of times. A member that supports digests is queried if events may
-/// be missing. Any other member sends its full state, so it is queried only if events are
-/// definitely missing. Returns whether a request was sent.
-fn compare(
-    cx: &mut Context,
-    times: Range<u64>,
-    (is_unsure, is_missing): (bool, bool),
-    may_compare: bool,
-) -> bool {
-    let own = cx.own;
-    let is_peer = |id, entry: &Entry| id != own && entry.state == State::Alive;
-    let is_fast_peer = |id, entry: &Entry| is_peer(id, entry) && !is_slow(entry);
-    let mut chosen = cx.table.choose(&mut cx.rng, 1, is_fast_peer);
-    if chosen.is_empty() {
-        chosen = cx.table.choose(&mut cx.rng, 1, is_peer);
-    }
-    let Some(id) = chosen.first() else {
-        return false;
-    };
-    let purpose = match cx.exchange_with(*id, may_compare) {
-        Purpose::Compare { target, .. } if is_missing || is_unsure => Purpose::Compare {
-            target,
-            events: times,
-        },
-        whole if is_missing => whole,
-        _ => return false,
-    };
-    cx.counters.missing_events_asked_for += 1;
-    cx.dial(cx.table[*id].reached_at(), Receiver::Member(*id), purpose);
-    true
 }

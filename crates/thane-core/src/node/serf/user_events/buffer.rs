@@ -2,36 +2,60 @@
 //!
 //! Events that the application skips are remembered too, because other members may want them, and
 //! so that two members with the same events have the same digest.
+//!
+//! The *recent* events are those of the last [`crate::Config::event_buffer_size`] Lamport times. Serf
+//! knows no others, and a full state exchange carries only these. At the highest rate they cover less
+//! than half a second, so older events are *retained* for a few seconds, for members that have
+//! stalled. At ordinary rates, nothing is retained.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::gossip::digest;
+use thane_wire::serf::UserEvent;
 
 use crate::snapshot::SeenEvent;
 use crate::util::digest::mix;
+use crate::util::time::Time;
 
 /// Maximum bytes of names and payloads remembered for deduplication. Beyond this, the oldest
 /// Lamport times are evicted, and events that old are rejected from then on.
 pub(crate) const EVENT_BUFFER_BYTES_MAX: usize = 8 << 20;
 /// Per-event overhead that counts toward the limit above, in addition to the name and payload.
 const EVENT_COST: usize = 64;
+/// How long an event is retained after it has arrived. A member that stalls for longer is declared
+/// failed.
+const RETENTION: Duration = Duration::from_secs(10);
+/// Maximum number of Lamport times remembered, as a multiple of the number of recent ones. The rate
+/// limit admits 25 times that number within [`RETENTION`].
+const RETAINED_MULTIPLE: u64 = 32;
 
 type NameAndPayload = (Arc<str>, Bytes);
+
+/// The events of one Lamport time.
+#[derive(Debug)]
+struct Slot {
+    /// When the first of them arrived.
+    arrived: Time,
+    events: Vec<NameAndPayload>,
+}
 
 /// Recent user events, by Lamport time.
 #[derive(Debug, Default)]
 pub(crate) struct EventBuffer {
-    slots: BTreeMap<u64, Vec<NameAndPayload>>,
-    /// The number of Lamport times that are remembered.
+    slots: BTreeMap<u64, Slot>,
+    /// The number of Lamport times that count as recent.
     size: u64,
     bytes: usize,
     /// Events before this time are not delivered.
     min_time: u64,
     /// Events before this time were evicted because of the byte limit.
     evicted_before: u64,
+    /// Events before this time may have been delivered and forgotten since.
+    forgotten_before: u64,
     /// The Lamport time of the newest delivered event.
     newest: u64,
     /// Events that were delivered in a previous run and have not arrived again.
@@ -69,6 +93,7 @@ impl EventBuffer {
     pub(crate) fn restore(&mut self, newest: u64, declined: u64, seen: Vec<SeenEvent>) {
         self.ignore_before(declined + 1);
         self.newest = self.newest.max(newest);
+        self.forgotten_before = self.forgotten_before.max(self.first_recent(newest + 1));
         self.before
             .extend(seen.into_iter().filter(|event| event.ltime > declined));
     }
@@ -78,18 +103,19 @@ impl EventBuffer {
         self.min_time.saturating_sub(1)
     }
 
-    /// The events after that time that were delivered in this run or the previous run.
+    /// The recent events after that time that were delivered in this run or the previous run.
     pub(crate) fn seen(&self) -> Vec<SeenEvent> {
-        let now = self.slots.iter().flat_map(|(ltime, events)| {
+        let first = self.first_recent(self.newest() + 1).max(self.min_time);
+        let now = self.slots().flat_map(|(ltime, events)| {
             events
                 .iter()
-                .map(|(name, payload)| SeenEvent::of(*ltime, name, payload))
+                .map(move |(name, payload)| SeenEvent::of(ltime, name, payload))
         });
         self.before
             .iter()
             .copied()
             .chain(now)
-            .filter(|event| event.ltime >= self.min_time)
+            .filter(|event| event.ltime >= first)
             .collect()
     }
 
@@ -98,20 +124,30 @@ impl EventBuffer {
         self.newest.max(self.declined())
     }
 
-    /// Returns whether any Lamport time in the range has no event, ignoring times before the first
-    /// remembered event.
-    pub(crate) fn has_gap(&self, from: u64, until: u64) -> bool {
-        let first = self
-            .slots
-            .first_key_value()
-            .map_or(until, |(ltime, _)| *ltime);
-        let from = from.max(self.min_time).max(first);
-        from < until && (self.slots.range(from..until).count() as u64) < until - from
+    /// Returns the first Lamport time in the range that has no event, ignoring skipped history and
+    /// the times before the first remembered event.
+    pub(crate) fn first_gap(&self, times: Range<u64>) -> Option<u64> {
+        let (first, _) = self.slots.first_key_value()?;
+        let from = times.start.max(self.min_time).max(*first);
+        let mut known = self.slots.range(from..).map(|(ltime, _)| *ltime);
+        (from..times.end).find(|ltime| known.next() != Some(*ltime))
     }
 
-    /// The time from which all events are remembered, given the current clock.
-    pub(crate) fn first_remembered(&self, clock: u64) -> u64 {
+    /// The time from which events are recent, given the current clock.
+    pub(crate) fn first_recent(&self, clock: u64) -> u64 {
         self.evicted_before.max(clock.saturating_sub(self.size))
+    }
+
+    /// The time from which no event has been forgotten, given the current clock.
+    pub(crate) fn first_retained(&self, clock: u64) -> u64 {
+        let by_count = clock.saturating_sub(self.times_max());
+        let first = self.forgotten_before.max(by_count);
+        first.min(self.first_recent(clock))
+    }
+
+    /// Maximum number of Lamport times remembered.
+    pub(crate) fn times_max(&self) -> u64 {
+        self.size.saturating_mul(RETAINED_MULTIPLE)
     }
 
     /// An order-independent hash of the remembered events in a range of times.
@@ -124,7 +160,7 @@ impl EventBuffer {
         }
         let slots = self.slots.range(times.clone());
         let events =
-            slots.flat_map(|(ltime, events)| events.iter().map(|event| of_event(*ltime, event)));
+            slots.flat_map(|(ltime, slot)| slot.events.iter().map(|event| of_event(*ltime, event)));
         events.fold(0, u64::wrapping_add)
     }
 
@@ -140,30 +176,50 @@ impl EventBuffer {
 
     /// Remembered events by Lamport time.
     pub(crate) fn slots(&self) -> impl Iterator<Item = (u64, &Vec<NameAndPayload>)> {
-        self.slots.iter().map(|(ltime, events)| (*ltime, events))
+        self.slots
+            .iter()
+            .map(|(ltime, slot)| (*ltime, &slot.events))
     }
 
-    /// Adds an event. `clock` must already be past `ltime`.
-    pub(crate) fn admit(&mut self, ltime: u64, clock: u64, name: &str, payload: &[u8]) -> Verdict {
+    /// Adds an event. `clock` must already be past its time. An event that is not recent is accepted
+    /// only if it `may_be_late`.
+    pub(crate) fn admit(
+        &mut self,
+        event: &UserEvent<'_>,
+        clock: u64,
+        now: Time,
+        may_be_late: bool,
+    ) -> Verdict {
+        let UserEvent { ltime, name, .. } = *event;
+        let payload = event.payload.unwrap_or_default();
         let is_wanted = ltime >= self.min_time;
-        let oldest = clock.saturating_sub(self.size);
-        if ltime < oldest.max(self.evicted_before) {
+        self.forget_old(clock, now);
+        let first = if may_be_late {
+            self.first_retained(clock)
+        } else {
+            self.first_recent(clock)
+        };
+        if ltime < first {
             return if is_wanted {
                 Verdict::TooOld
             } else {
                 Verdict::Unwanted
             };
         }
-        self.forget_before(oldest);
         let is_from_before =
             !self.before.is_empty() && self.before.remove(&SeenEvent::of(ltime, name, payload));
-        let slot = self.slots.entry(ltime).or_default();
-        if slot.iter().any(|(n, p)| **n == *name && **p == *payload) {
+        let slot = self.slots.entry(ltime).or_insert_with(|| Slot {
+            arrived: now,
+            // Most times have one event.
+            events: Vec::with_capacity(1),
+        });
+        let events = &mut slot.events;
+        if events.iter().any(|(n, p)| **n == *name && **p == *payload) {
             return Verdict::Duplicate;
         }
-        slot.push((name.into(), Bytes::copy_from_slice(payload)));
+        events.push((name.into(), Bytes::copy_from_slice(payload)));
         self.bytes += EVENT_COST + name.len() + payload.len();
-        self.enforce_limit();
+        self.enforce_limit(clock);
         if !is_wanted {
             return Verdict::Unwanted;
         }
@@ -174,32 +230,44 @@ impl EventBuffer {
         Verdict::News
     }
 
-    /// Evicts events before `oldest`. Differs from Serf: there, a slot remains, and is sent in
-    /// state exchanges, until an event with the same time modulo the buffer size replaces it. By
-    /// then, all of its events are too old to be accepted.
-    fn forget_before(&mut self, oldest: u64) {
-        while let Some(first) = self.slots.first_entry()
-            && *first.key() < oldest
-        {
-            self.bytes -= cost(&first.remove());
+    /// Forgets the events that are neither recent nor retained. Differs from Serf: there, a slot
+    /// remains, and is sent in state exchanges, until an event with the same time modulo the buffer
+    /// size replaces it. By then, all of its events are too old to be accepted.
+    pub(crate) fn forget_old(&mut self, clock: u64, now: Time) {
+        let first_recent = self.first_recent(clock);
+        let first_retained = self.first_retained(clock);
+        while let Some((ltime, slot)) = self.slots.first_key_value() {
+            let is_retained = *ltime >= first_retained && now.since(slot.arrived) < RETENTION;
+            if *ltime >= first_recent || is_retained {
+                break;
+            }
+            self.forget_oldest();
         }
-        while self
-            .before
-            .first()
-            .is_some_and(|event| event.ltime < oldest)
+        while let Some(event) = self.before.first()
+            && event.ltime < self.forgotten_before.max(first_retained)
         {
             self.before.pop_first();
         }
     }
 
+    /// Forgets the events of the oldest Lamport time, and returns that time.
+    fn forget_oldest(&mut self) -> Option<u64> {
+        let (ltime, slot) = self.slots.pop_first()?;
+        self.bytes -= cost(&slot.events);
+        self.forgotten_before = self.forgotten_before.max(ltime + 1);
+        Some(ltime)
+    }
+
     /// Enforces the byte limit. An evicted event must not be delivered twice, so events that old
     /// are rejected from then on. Differs from Serf: it remembers any number of events per Lamport
     /// time, of any size.
-    fn enforce_limit(&mut self) {
+    fn enforce_limit(&mut self, clock: u64) {
         while self.bytes > EVENT_BUFFER_BYTES_MAX
-            && let Some((ltime, events)) = self.slots.pop_first()
+            && let Some(ltime) = self.forget_oldest()
         {
-            self.bytes -= cost(&events);
+            if ltime < self.first_recent(clock) {
+                continue;
+            }
             self.evicted_before = ltime + 1;
             self.min_time = self.min_time.max(self.evicted_before);
             self.evicted_times += 1;

@@ -1,0 +1,263 @@
+//! Receipts: proof that a series of this node's user events has reached another member.
+//!
+//! Gossip repairs the loss of single copies. If the sender's own line overflows, however, all copies
+//! of an event are lost together, and no other member can supply it. A sender of many events
+//! therefore also hands each one to a *witness*, one of its successors on the ring, in a packet with
+//! a ping. The ack is the receipt. Events without one are sent again.
+//!
+//! The application must wait while a *window* of events has no receipt. As in TCP, the window grows
+//! with prompt receipts and shrinks with late or missing ones, so the sender settles at the rate that
+//! its line carries. A member that has announced a slow line has a fixed rate instead.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane_wire::limits::COMPOUND_PARTS_MAX;
+
+use super::Context;
+use super::queues::parts;
+use super::send_rate::RUSH_GAP;
+use crate::gossip::broadcast_queue::{Message, PART_BYTES};
+use crate::timers::Timer;
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
+
+/// The number of events in a series that need no receipt. State exchanges repair that many, and
+/// ordinary use then costs no extra packets.
+const SERIES_FREE: u32 = 16;
+/// The first window, in events. It sustains the highest rate if receipts take up to two rushes.
+const WINDOW_AT_START: usize = 64;
+/// Minimum window: one packet of full-size events.
+const WINDOW_MIN: usize = 2;
+/// Maximum window. It matches the largest burst, so it suits long round trips too.
+const WINDOW_MAX: usize = 256;
+/// A receipt is late if it takes this much longer than the fastest one, which indicates a queue.
+const QUEUEING_MAX: Duration = Duration::from_millis(100);
+/// How long to wait for a receipt, beyond two usual round trips.
+const TIMEOUT: Duration = Duration::from_millis(300);
+/// The timeout doubles at most this often, which is enough for the longest supported queue.
+const DOUBLINGS_MAX: u32 = 4;
+
+/// The events of this node that have no receipt yet.
+#[derive(Debug)]
+pub(crate) struct Receipts {
+    /// The number of events in the current series, and when the last one was sent.
+    series: (u32, Time),
+    unsent: VecDeque<Arc<Message>>,
+    /// The packets that the witness has not acknowledged, oldest first.
+    in_flight: VecDeque<Packet>,
+    window: Window,
+    /// Selects the witness among the successors. It moves on after each timeout.
+    turn: usize,
+    /// The fastest receipt from this witness.
+    fastest: Option<Duration>,
+    /// The number of timeouts since the last receipt.
+    timeouts: u32,
+    is_scheduled: bool,
+}
+
+#[derive(Debug)]
+struct Packet {
+    seq: u32,
+    sent: Time,
+    events: Vec<Arc<Message>>,
+}
+
+/// Maximum number of events without a receipt.
+#[derive(Debug)]
+struct Window {
+    size: usize,
+    /// The number of events confirmed since the size last changed.
+    confirmed: usize,
+    shrunk_at: Time,
+}
+
+impl Window {
+    /// Grows by one packet of full-size events for each window that is confirmed promptly.
+    fn grow(&mut self, events: usize) {
+        self.confirmed += events;
+        if self.confirmed >= self.size {
+            self.confirmed = 0;
+            self.size = WINDOW_MAX.min(self.size + WINDOW_MIN);
+        }
+    }
+
+    /// Halves the size, unless the packet that was `sent` predates the last such reaction.
+    fn shrink(&mut self, sent: Time, now: Time) {
+        if sent > self.shrunk_at {
+            self.shrunk_at = now;
+            self.confirmed = 0;
+            self.size = WINDOW_MIN.max(self.size / 2);
+        }
+    }
+}
+
+impl Default for Receipts {
+    fn default() -> Self {
+        Self {
+            series: (0, Time::ZERO),
+            unsent: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            window: Window {
+                size: WINDOW_AT_START,
+                confirmed: 0,
+                shrunk_at: Time::ZERO,
+            },
+            turn: 0,
+            fastest: None,
+            timeouts: 0,
+            is_scheduled: false,
+        }
+    }
+}
+
+impl Receipts {
+    /// Whether the application must wait before it sends another event.
+    pub(super) fn is_window_full(&self) -> bool {
+        self.unsent.len() + self.events_in_flight() >= self.window.size
+    }
+
+    fn events_in_flight(&self) -> usize {
+        self.in_flight.iter().map(|it| it.events.len()).sum()
+    }
+
+    /// Handles an ack. Returns whether it is a receipt.
+    pub(crate) fn acked(&mut self, seq: u32, now: Time) -> bool {
+        let Some(position) = self.in_flight.iter().position(|it| it.seq == seq) else {
+            return false;
+        };
+        // This packet has overtaken the earlier ones, so they are probably lost.
+        self.send_again(position, now);
+        let Some(packet) = self.in_flight.pop_front() else {
+            return false;
+        };
+        let round_trip = now.since(packet.sent);
+        let fastest = self.fastest.map_or(round_trip, |it| it.min(round_trip));
+        self.fastest = Some(fastest);
+        self.timeouts = 0;
+        if round_trip > fastest + QUEUEING_MAX {
+            self.window.shrink(packet.sent, now);
+        } else {
+            self.window.grow(packet.events.len());
+        }
+        true
+    }
+
+    /// Treats the oldest `count` packets as lost.
+    fn send_again(&mut self, count: usize, now: Time) {
+        for packet in self.in_flight.drain(..count).rev() {
+            self.window.shrink(packet.sent, now);
+            for event in packet.events.into_iter().rev() {
+                self.unsent.push_front(event);
+            }
+        }
+    }
+
+    /// Starts over with another witness if the oldest packet is overdue.
+    fn check_timeout(&mut self, now: Time, round_trip: Duration) {
+        let round_trip = round_trip.max(self.fastest.unwrap_or_default());
+        let timeout = 2 * round_trip + TIMEOUT * 2_u32.pow(self.timeouts);
+        let is_overdue = |packet: &Packet| now.since(packet.sent) >= timeout;
+        if self.in_flight.front().is_some_and(is_overdue) {
+            self.send_again(self.in_flight.len(), now);
+            self.timeouts = DOUBLINGS_MAX.min(self.timeouts + 1);
+            self.turn = self.turn.wrapping_add(1);
+            self.fastest = None;
+        }
+    }
+
+    /// Takes the oldest unsent events that fit in `room` bytes, but at least one. Returns them, and
+    /// whether they fit.
+    fn take_packet(&mut self, room: usize) -> (Vec<Arc<Message>>, bool) {
+        let mut events = Vec::new();
+        let mut used = 0;
+        while let Some(event) = self.unsent.front() {
+            let size = PART_BYTES + event.len();
+            // The ping is a part too.
+            let is_full = used + size > room || events.len() + 1 == COMPOUND_PARTS_MAX;
+            if is_full && !events.is_empty() {
+                break;
+            }
+            used += size;
+            events.extend(self.unsent.pop_front());
+        }
+        (events, used <= room)
+    }
+}
+
+impl Context {
+    /// Requires a receipt for an event of this node, if it is part of a long series.
+    pub(super) fn require_receipt(&mut self, event: Arc<Message>) {
+        let interval = self.config.gossip_interval;
+        let (count, last) = self.receipts.series;
+        let is_continued = self.now.since(last) <= interval || self.receipts.is_scheduled;
+        let count = if is_continued { count } else { 0 }.saturating_add(1);
+        self.receipts.series = (count, self.now);
+        if count > SERIES_FREE && !interval.is_zero() && self.witness().is_some() {
+            self.receipts.unsent.push_back(event);
+            self.schedule_receipts();
+        }
+    }
+
+    /// Sends the waiting events to the witness, as far as the window allows.
+    pub(crate) fn request_receipts(&mut self) {
+        self.receipts.is_scheduled = false;
+        let round_trip = self.usual_round_trip().max(self.line_delay());
+        self.receipts.check_timeout(self.now, round_trip);
+        let Some(witness) = self.witness() else {
+            // These events are still recent, so state exchanges can repair them.
+            self.receipts.unsent.clear();
+            self.receipts.in_flight.clear();
+            return;
+        };
+        while self.may_request_receipt() {
+            self.request_receipt(witness);
+        }
+        if !self.receipts.unsent.is_empty() || !self.receipts.in_flight.is_empty() {
+            self.schedule_receipts();
+        }
+    }
+
+    fn may_request_receipt(&mut self) -> bool {
+        let receipts = &self.receipts;
+        let has_room = receipts.events_in_flight() < receipts.window.size;
+        let is_possible = has_room && !receipts.unsent.is_empty() && self.held.is_none();
+        is_possible && !self.holds_user_messages()
+    }
+
+    fn request_receipt(&mut self, witness: MemberId) {
+        let seq = self.next_seq();
+        let ping = self.encode_short_ping(seq, witness);
+        let room = self.packet_room().saturating_sub(PART_BYTES + ping.len());
+        let (events, has_room_for_ping) = self.receipts.take_packet(room);
+        let to = self.table[witness].reached_at();
+        if has_room_for_ping {
+            // The ping comes first, so that its ack does not carry these events back.
+            self.send_to_member(witness, to, &[vec![&ping[..]], parts(&events)].concat());
+        } else {
+            self.send_to_member(witness, to, &parts(&events));
+            self.send_to_member(witness, to, &[ping]);
+        }
+        let sent = self.now;
+        self.receipts
+            .in_flight
+            .push_back(Packet { seq, sent, events });
+    }
+
+    /// Returns the member that confirms events, or `None` if no member can or needs to.
+    fn witness(&mut self) -> Option<MemberId> {
+        let mut candidates = self.successors().to_vec();
+        candidates.retain(|id| !self.is_path_slow(*id) && !self.needs_tunnel(*id));
+        candidates.retain(|id| self.can_test_with(*id));
+        let position = self.receipts.turn.checked_rem(candidates.len())?;
+        Some(candidates[position])
+    }
+
+    fn schedule_receipts(&mut self) {
+        if !std::mem::replace(&mut self.receipts.is_scheduled, true) {
+            let gap = self.config.gossip_interval.mul_f64(RUSH_GAP);
+            self.timers.set(self.now + gap, Timer::Receipts);
+        }
+    }
+}
