@@ -390,6 +390,12 @@ impl Node {
         })
     }
 
+    /// The number of this node's user events that it is still sending. If it stops now, they may not
+    /// reach every member.
+    pub fn user_events_being_sent(&self) -> usize {
+        self.cx.events_being_sent()
+    }
+
     /// Replaces this node's tags and announces them. Completes with [`crate::Outcome::SetTags`].
     ///
     /// # Errors

@@ -22,7 +22,7 @@ mod secure;
 mod shared;
 mod start;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -42,7 +42,7 @@ pub use shared::Stopped;
 pub(crate) use start::prepare;
 
 use self::command::Reply;
-use self::events::Hub;
+use self::events::{Event, Hub};
 use self::outputs::Failures;
 use self::query::Asker;
 use self::shared::Last;
@@ -66,6 +66,8 @@ const PENDING_MAX: usize = 1024;
 /// catch up. One packet may cause dozens of events, and a subscriber's queue holds only
 /// [`crate::EVENT_QUEUE_MAX`].
 const EVENTS_AT_ONCE_MAX: u64 = 128;
+/// Maximum number of user events published in one turn. A queue that is not crowded has this much room.
+const USER_EVENTS_AT_ONCE_MAX: u64 = crate::EVENT_QUEUE_MAX as u64 / 2;
 /// Maximum time that the driver then waits for subscribers on other threads.
 const READERS_TURN: Duration = Duration::from_millis(10);
 /// How often the driver checks their progress while it waits.
@@ -209,6 +211,9 @@ struct Driver {
     published: u64,
     /// The value of `published` when subscribers last had a chance to catch up.
     published_before_turn: u64,
+    /// The rest of a batch of user events that would have overflowed the subscribers' queues, and
+    /// any events that followed it. Empty whenever the driver waits for input.
+    surplus: VecDeque<Event>,
     /// The driver's own measurements; `None` until the first request.
     measurements: Option<Measurements>,
     receive_pause: Pause,
@@ -345,8 +350,8 @@ impl Driver {
                 // A socket that always has more packets would let this task monopolize the
                 // runtime's thread. Yield to the stream and application tasks.
                 tokio::task::yield_now().await;
-                self.let_others_read().await;
             }
+            self.let_others_read().await;
         }
     }
 
@@ -376,6 +381,17 @@ impl Driver {
             return;
         }
         self.published_before_turn = self.published;
+        self.wait_for_readers().await;
+        while !self.surplus.is_empty() {
+            let count = self.surplus.len().min(USER_EVENTS_AT_ONCE_MAX as usize);
+            for event in self.surplus.drain(..count) {
+                self.hub.publish(event);
+            }
+            self.wait_for_readers().await;
+        }
+    }
+
+    async fn wait_for_readers(&self) {
         let end = Instant::now() + READERS_TURN;
         while self.hub.is_crowded() && Instant::now() < end {
             tokio::time::sleep(READERS_CHECK).await;

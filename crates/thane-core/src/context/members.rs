@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use thane_wire::CollectExt;
+use thane_wire::gossip::{NodeState, ip_from_bytes};
 use thane_wire::serf::{Leave, SerfMessage};
 
 use super::Context;
@@ -45,6 +46,12 @@ impl Context {
         } else {
             port
         }
+    }
+
+    /// The address in a record of a state exchange, in the canonical form that the table uses.
+    pub(crate) fn address_in(&self, record: &NodeState<'_>) -> Option<SocketAddr> {
+        let ip = ip_from_bytes(record.addr)?.to_canonical();
+        Some(SocketAddr::new(ip, self.port_of(record.port)))
     }
 
     // ---- hooks from the detector ----

@@ -30,12 +30,18 @@ const SERIES_FREE: u32 = 16;
 const WINDOW_AT_START: usize = 64;
 /// Minimum window: one packet of full-size events.
 const WINDOW_MIN: usize = 2;
+/// Minimum window that losses alone can cause. Some lines lose packets at any rate, and a queue
+/// shows in late receipts too.
+const WINDOW_AFTER_LOSS_MIN: usize = 8;
 /// Maximum window. It matches the largest burst, so it suits long round trips too.
 const WINDOW_MAX: usize = 256;
 /// A receipt is late if it takes this much longer than the fastest one, which indicates a queue.
 const QUEUEING_MAX: Duration = Duration::from_millis(100);
 /// How long to wait for a receipt, beyond two usual round trips.
 const TIMEOUT: Duration = Duration::from_millis(300);
+/// Maximum number of bare pings that follow the last packet. The ack of one reveals a loss much
+/// sooner than the timeout.
+const FOLLOW_UPS_MAX: usize = 3;
 /// The timeout doubles at most this often, which is enough for the longest supported queue.
 const DOUBLINGS_MAX: u32 = 4;
 
@@ -83,12 +89,13 @@ impl Window {
         }
     }
 
-    /// Halves the size, unless the packet that was `sent` predates the last such reaction.
-    fn shrink(&mut self, sent: Time, now: Time) {
-        if sent > self.shrunk_at {
+    /// Halves the size down to `floor`, unless the packet that was `sent` predates the last such
+    /// reaction.
+    fn shrink(&mut self, floor: usize, sent: Time, now: Time) {
+        if sent > self.shrunk_at && self.size > floor {
             self.shrunk_at = now;
             self.confirmed = 0;
-            self.size = WINDOW_MIN.max(self.size / 2);
+            self.size = floor.max(self.size / 2);
         }
     }
 }
@@ -115,11 +122,30 @@ impl Default for Receipts {
 impl Receipts {
     /// Whether the application must wait before it sends another event.
     pub(super) fn is_window_full(&self) -> bool {
-        self.unsent.len() + self.events_in_flight() >= self.window.size
+        self.unconfirmed() >= self.window.size
+    }
+
+    /// The number of events without a receipt.
+    pub(super) fn unconfirmed(&self) -> usize {
+        self.unsent.len() + self.events_in_flight()
+    }
+
+    /// Whether the last packet has gone unacknowledged for so long that a bare ping should follow it.
+    fn needs_follow_up(&self, now: Time, gap: Duration) -> bool {
+        let (Some(last), Some(fastest)) = (self.in_flight.back(), self.fastest) else {
+            return false;
+        };
+        let newest_first = self.in_flight.iter().rev();
+        let follow_ups = newest_first.take_while(|it| it.events.is_empty()).count();
+        follow_ups < FOLLOW_UPS_MAX && now.since(last.sent) >= 2 * fastest + gap
     }
 
     fn events_in_flight(&self) -> usize {
         self.in_flight.iter().map(|it| it.events.len()).sum()
+    }
+
+    fn note_sent(&mut self, seq: u32, events: Vec<Arc<Message>>, sent: Time) {
+        self.in_flight.push_back(Packet { seq, sent, events });
     }
 
     /// Handles an ack. Returns whether it is a receipt.
@@ -137,7 +163,7 @@ impl Receipts {
         self.fastest = Some(fastest);
         self.timeouts = 0;
         if round_trip > fastest + QUEUEING_MAX {
-            self.window.shrink(packet.sent, now);
+            self.window.shrink(WINDOW_MIN, packet.sent, now);
         } else {
             self.window.grow(packet.events.len());
         }
@@ -147,7 +173,7 @@ impl Receipts {
     /// Treats the oldest `count` packets as lost.
     fn send_again(&mut self, count: usize, now: Time) {
         for packet in self.in_flight.drain(..count).rev() {
-            self.window.shrink(packet.sent, now);
+            self.window.shrink(WINDOW_AFTER_LOSS_MIN, packet.sent, now);
             for event in packet.events.into_iter().rev() {
                 self.unsent.push_front(event);
             }
@@ -214,8 +240,16 @@ impl Context {
         while self.may_request_receipt() {
             self.request_receipt(witness);
         }
-        if !self.receipts.unsent.is_empty() || !self.receipts.in_flight.is_empty() {
+        if self.receipts.needs_follow_up(self.now, self.receipts_gap()) {
+            let seq = self.next_seq();
+            self.send_test_ping(seq, witness);
+            self.receipts.note_sent(seq, Vec::new(), self.now);
+        }
+        if self.receipts.unconfirmed() > 0 {
             self.schedule_receipts();
+        } else {
+            // Only bare pings can remain.
+            self.receipts.in_flight.clear();
         }
     }
 
@@ -239,10 +273,7 @@ impl Context {
             self.send_to_member(witness, to, &parts(&events));
             self.send_to_member(witness, to, &[ping]);
         }
-        let sent = self.now;
-        self.receipts
-            .in_flight
-            .push_back(Packet { seq, sent, events });
+        self.receipts.note_sent(seq, events, self.now);
     }
 
     /// Returns the member that confirms events, or `None` if no member can or needs to.
@@ -256,8 +287,12 @@ impl Context {
 
     fn schedule_receipts(&mut self) {
         if !std::mem::replace(&mut self.receipts.is_scheduled, true) {
-            let gap = self.config.gossip_interval.mul_f64(RUSH_GAP);
-            self.timers.set(self.now + gap, Timer::Receipts);
+            let next = self.now + self.receipts_gap();
+            self.timers.set(next, Timer::Receipts);
         }
+    }
+
+    fn receipts_gap(&self) -> Duration {
+        self.config.gossip_interval.mul_f64(RUSH_GAP)
     }
 }

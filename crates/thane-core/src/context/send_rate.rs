@@ -111,6 +111,14 @@ impl Context {
         }
     }
 
+    /// The number of this node's user events that it is still sending.
+    pub(crate) fn events_being_sent(&self) -> usize {
+        if self.config.gossip_interval.is_zero() || !self.detector_has_peers() {
+            return 0;
+        }
+        self.events.ours().max(self.receipts.unconfirmed())
+    }
+
     /// Records that the event clock or the query clock advanced.
     pub(crate) fn clock_ran(&mut self, queue: Queue, steps: u64) {
         if steps == 0 {

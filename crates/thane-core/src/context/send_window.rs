@@ -63,6 +63,10 @@ impl Context {
         if self.send_window.size >= BYTES_UNLIMITED || !self.observes() || self.is_own_line_slow() {
             return None;
         }
+        // No ack could open the window, and gossip passes through TCP, which has its own.
+        if self.receives_no_udp() {
+            return None;
+        }
         let sent = self.counters.packet_bytes_sent;
         let window = &mut self.send_window;
         let (passed, updated) = window.passed;

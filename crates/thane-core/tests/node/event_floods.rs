@@ -128,6 +128,40 @@ fn a_sender_settles_at_the_rate_that_its_line_carries() {
 }
 
 #[test]
+fn steady_losses_leave_a_useful_rate() {
+    let mut flood = Flood::new(4);
+    flood.net.loses_every = Some(7);
+    flood.run(ms(5_000));
+    assert!(flood.accepted >= 5 * 100, "{}", flood.accepted);
+    flood.assert_complete();
+}
+
+#[test]
+fn a_sender_without_udp_does_not_wait_for_acks() {
+    let mut flood = Flood::new(3);
+    flood.net.no_udp.insert(flood.net.addr(0));
+    flood.net.run(ms(15_000));
+    flood.run(ms(1_000));
+    assert!(flood.accepted >= RATE_UP_TO_9, "{}", flood.accepted);
+    flood.assert_complete();
+}
+
+#[test]
+fn a_sender_can_stop_once_no_event_is_being_sent() {
+    let mut flood = Flood::new(4);
+    flood.run(ms(500));
+    let being_sent = |net: &Net| net.nodes[0].node.user_events_being_sent();
+    flood.net.cut_off = vec![flood.net.addr(0)];
+    flood.run(ms(100));
+    assert!(!flood.net.run_until(ms(500), |net| being_sent(net) == 0));
+
+    flood.net.cut_off.clear();
+    assert!(flood.net.run_until(ms(5_000), |net| being_sent(net) == 0));
+    flood.net.down.insert(0);
+    flood.assert_complete();
+}
+
+#[test]
 fn a_sender_that_reaches_no_member_waits_and_loses_nothing() {
     let mut flood = Flood::new(4);
     flood.run(ms(500));

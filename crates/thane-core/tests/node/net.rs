@@ -25,6 +25,9 @@ pub(crate) struct Net {
     waiting_dials: Vec<(usize, StreamId, SocketAddr)>,
     /// Two addresses whose packets to each other are lost.
     pub(crate) lost_between: Option<(SocketAddr, SocketAddr)>,
+    /// One in this many packets is lost.
+    pub(crate) loses_every: Option<usize>,
+    packets_sent: usize,
     /// An address whose packets are lost beyond a rate.
     pub(crate) uplink: Option<Uplink>,
     /// Addresses that can reach only each other, by packet or stream.
@@ -90,6 +93,8 @@ impl Net {
             late: BTreeSet::new(),
             waiting_dials: Vec::new(),
             lost_between: None,
+            loses_every: None,
+            packets_sent: 0,
             uplink: None,
             cut_off: Vec::new(),
             packets: Vec::new(),
@@ -185,7 +190,10 @@ impl Net {
                 .is_some_and(|(a, b)| (a, b) == (from, to) || (b, a) == (from, to));
             let uplink = self.uplink.as_mut();
             let overflows = uplink.is_some_and(|line| line.drops(from, packet.len(), self.now));
+            self.packets_sent += 1;
+            let is_unlucky = |every| self.packets_sent.is_multiple_of(every);
             if cut
+                || self.loses_every.is_some_and(is_unlucky)
                 || overflows
                 || self.apart(from, to)
                 || self.no_udp.contains(&from)

@@ -39,6 +39,9 @@ const LAST_EVENTS_LIMIT: Duration = Duration::from_secs(2);
 
 /// Maximum time for the writes in flight to finish before the node stops.
 const DRAIN_LIMIT: Duration = Duration::from_secs(3);
+/// Maximum time for the accepted user events to be sent. Together with the other waits, it fits in
+/// the 10 s that Docker allows for a stop.
+const USER_EVENTS_LIMIT: Duration = Duration::from_secs(5);
 
 /// Maximum time to wait for the node's state on SIGQUIT, since the node itself may be hung.
 const QUIT_STATS_LIMIT: Duration = Duration::from_secs(1);
@@ -682,11 +685,19 @@ impl<'a> Supervisor<'a> {
         if agent.leaving() != Leaving::Done {
             warn!(target: "thane::serf", "Shutdown without a Leave");
         }
-        if agent.leaving() != Leaving::UnderWay
-            && let unfinished @ 1.. = agent.drain.run(DRAIN_LIMIT).await
-        {
-            warn!(target: "agent", "writes that are still in flight after {DRAIN_LIMIT:?} fail as in doubt: \
-                 {unfinished}");
+        if agent.leaving() != Leaving::UnderWay {
+            let (writes, user_events) = tokio::join!(
+                agent.drain.run(DRAIN_LIMIT),
+                agent.node.finish_user_events(USER_EVENTS_LIMIT)
+            );
+            if writes > 0 {
+                warn!(target: "agent", "writes that are still in flight after {DRAIN_LIMIT:?} fail as in doubt: \
+                     {writes}");
+            }
+            if user_events > 0 {
+                warn!(target: "agent", "{user_events} user events are still being sent after \
+                     {USER_EVENTS_LIMIT:?}, and may not reach every member");
+            }
         }
         agent.node.shutdown().await;
         if let Some(order) = order {

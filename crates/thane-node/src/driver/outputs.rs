@@ -8,7 +8,7 @@ use thane_core::{Error, Input, Keyring, Output, QueryId, QueryReply, StreamFailu
 use tokio::task::JoinError;
 
 use super::events::Event;
-use super::{Driver, Found, Names, SeedSource, Stopped};
+use super::{Driver, Found, Names, SeedSource, Stopped, USER_EVENTS_AT_ONCE_MAX};
 use crate::error::describe;
 use crate::layer::{self, APPLICATIONS};
 use crate::streams::Framing;
@@ -196,11 +196,19 @@ impl Driver {
             snapshot.event(&event);
         }
         match Event::from_core(event, &self.commands_in) {
+            Some(event) if self.is_surplus(&event) => self.surplus.push_back(event),
             Some(event) => self.hub.publish(event),
             None => {
                 tracing::warn!(target: "thane::driver", kind = "unknown_event", "ignoring an event of an unknown kind");
             }
         }
+    }
+
+    /// Whether an event must wait until subscribers have read the earlier ones. They can recover
+    /// from missing the events about members, but not from missing user events.
+    fn is_surplus(&self, event: &Event) -> bool {
+        let is_turn_full = self.published - self.published_before_turn > USER_EVENTS_AT_ONCE_MAX;
+        !self.surplus.is_empty() || is_turn_full && matches!(event, Event::User(_))
     }
 
     fn reply(&mut self, query: QueryId, reply: QueryReply) {

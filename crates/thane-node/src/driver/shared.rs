@@ -49,6 +49,8 @@ pub(crate) struct Inner {
     /// queries.
     pub(crate) user_event_turn: Mutex<()>,
     pub(crate) query_turn: Mutex<()>,
+    /// Whether new user events are rejected, because the node is about to stop.
+    pub(crate) rejects_user_events: AtomicBool,
     pub(crate) admission: Arc<AdmissionState>,
     /// Whether the latest disk write of any built-in layer has failed.
     pub(crate) is_disk_behind: Arc<AtomicBool>,

@@ -1,6 +1,6 @@
 //! Starts the driver task, and supervises it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use thane_core::identity::Mode;
@@ -83,6 +83,7 @@ pub(crate) fn prepare(
         resolver: names.resolver.clone(),
         user_event_turn: Mutex::default(),
         query_turn: Mutex::default(),
+        rejects_user_events: false.into(),
         admission: Arc::clone(&admission),
         is_disk_behind: Arc::clone(&storage.is_behind),
         disk_timer: Arc::clone(&storage.timer),
@@ -128,6 +129,7 @@ pub(crate) fn prepare(
         io: IoCounters::default(),
         published: 0,
         published_before_turn: 0,
+        surplus: VecDeque::new(),
         measurements: None,
         receive_pause: Pause::NONE,
         accept_pause: Pause::NONE,

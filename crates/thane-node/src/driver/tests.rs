@@ -1,9 +1,11 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use thane_wire::serf::{SerfMessage, UserEvent};
+
 use super::outputs::FAILURES_AT_ONCE_MAX;
 use super::start::supervise;
 use super::*;
-use crate::{Coalesce, CommandError, Node, Prune, Tags};
+use crate::{Coalesce, CommandError, Node, Prune, Replay, Tags};
 
 async fn node() -> Node {
     Node::builder()
@@ -192,4 +194,70 @@ async fn packets_are_received_whole_whatever_came_before_them() {
             .expect("the packet arrives");
         assert_eq!(node.counters().await.packet_bytes_received, total);
     }
+}
+
+/// Concurrent senders share Lamport times, so one exchange can carry any number of events.
+#[tokio::test]
+async fn a_subscriber_receives_an_exchange_that_is_larger_than_its_queue() {
+    const EVENTS: u64 = 3 * crate::EVENT_QUEUE_MAX as u64;
+    let seed = node().await;
+    let sender = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let mut delivered = seed.events();
+    for number in 0..EVENTS {
+        let name = number.to_string();
+        let event = SerfMessage::UserEvent(UserEvent {
+            ltime: 1 + number / 16,
+            name: &name,
+            payload: None,
+            coalesce: false,
+        });
+        let mut message = Vec::new();
+        event.encode(&mut message);
+        let mut packet = Vec::new();
+        thane_wire::gossip::encode_user(&message, &mut packet);
+        sender.send_to(&packet, seed.local_addr()).await.unwrap();
+        while !matches!(delivered.next().await, Some(Event::User(_))) {}
+    }
+
+    let builder = Node::builder().name("b").bind("127.0.0.1:0");
+    let (joiner, mut events) = builder.start_with_events().await.unwrap();
+    let join = joiner.join_with([seed.local_addr().to_string()], Replay::Old);
+    let read = async {
+        let mut count = 0;
+        while count < EVENTS {
+            match events.next().await.unwrap() {
+                Event::User(_) => count += 1,
+                Event::Missed(missed) => panic!("missed {} events", missed.count),
+                _ => {}
+            }
+        }
+    };
+    let (joined, read) = tokio::join!(join, tokio::time::timeout(Duration::from_secs(60), read));
+    joined.unwrap();
+    read.expect("every event arrives");
+}
+
+#[tokio::test]
+async fn a_stopping_node_sends_its_user_events_and_rejects_others() {
+    const EVENTS: u64 = 200;
+    let sender = node().await;
+    let builder = Node::builder().name("b").bind("127.0.0.1:0");
+    let receiver = builder.start().await.unwrap();
+    let seeds = [receiver.local_addr().to_string()];
+    sender.join_with(seeds, Replay::Old).await.unwrap();
+    let send = || sender.user_event("e", vec![7; 440], Coalesce::No);
+    for _ in 0..EVENTS {
+        send().await.unwrap();
+    }
+
+    assert_eq!(sender.finish_user_events(Duration::from_secs(60)).await, 0);
+    assert_eq!(send().await, Err(CommandError::Stopped));
+    sender.shutdown().await;
+    let received = async {
+        while receiver.counters().await.user_events_delivered < EVENTS {
+            tokio::task::yield_now().await;
+        }
+    };
+    let received = tokio::time::timeout(Duration::from_secs(60), received).await;
+    received.expect("every event arrives");
 }

@@ -1,9 +1,10 @@
 //! Sending user events and queries, no faster than the cluster can absorb them.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::{Answer, CommandError, Input};
+use thane_core::{Answer, CommandError, Input, Node as Core};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -14,6 +15,9 @@ use crate::error::QueryError;
 
 /// Maximum time that a user event or query waits until the cluster can absorb it.
 pub(super) const TURN_MAX: Duration = Duration::from_secs(10);
+/// How often a stopping node checks whether its user events have been sent. It is the time between
+/// two packets of a backlog.
+const FINISH_CHECK: Duration = Duration::from_millis(20);
 
 /// Whether receivers may merge a user event with other pending events of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +33,8 @@ impl Node {
     ///
     /// Members forget events quickly when many arrive. This method therefore waits while the
     /// cluster is sending more than members can absorb, and concurrent callers take turns. Once
-    /// sent, an event reaches every live member.
+    /// sent, an event reaches every live member, provided that this node keeps running for a moment:
+    /// see [`Node::finish_user_events`].
     ///
     /// A node that has just started waits up to 10 s for its first attempt to reach its
     /// [seeds](crate::Builder::seeds). If that fails, it is the only member that it knows of. To
@@ -50,6 +55,9 @@ impl Node {
         let payload: Bytes = payload.into();
         let coalesce = coalesce == Coalesce::Yes;
         let send = async || {
+            if self.inner.rejects_user_events.load(Ordering::Relaxed) {
+                return None;
+            }
             let event = Input::UserEvent {
                 name: name.to_owned(),
                 payload: payload.clone(),
@@ -63,6 +71,31 @@ impl Node {
         self.in_turn(&self.inner.user_event_turn, send)
             .await
             .unwrap_or(Err(CommandError::Stopped))
+    }
+
+    /// Rejects further user events, and waits up to `limit` until the accepted ones have been sent.
+    /// Call it before [`Node::shutdown`]. Returns the number of events that may not have reached
+    /// every member.
+    ///
+    /// If the future is dropped, further events are still rejected.
+    pub async fn finish_user_events(&self, limit: Duration) -> usize {
+        self.inner
+            .rejects_user_events
+            .store(true, Ordering::Relaxed);
+        let started = Instant::now();
+        loop {
+            let left = self.read(Core::user_events_being_sent).await.unwrap_or(0);
+            if left == 0 || started.elapsed() >= limit {
+                return left;
+            }
+            if self
+                .pause_until(Instant::now() + FINISH_CHECK)
+                .await
+                .is_none()
+            {
+                return left;
+            }
+        }
     }
 
     /// Sends a query to some or all members, including this node. It reaches the others through

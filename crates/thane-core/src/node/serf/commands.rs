@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::CollectExt;
-use thane_wire::gossip::{NodeStateKind, ip_from_bytes};
+use thane_wire::gossip::NodeStateKind;
 use thane_wire::limits::META_BYTES_MAX;
 use thane_wire::serf::{Leave, SerfMessage};
 use thane_wire::stream::PushPull;
@@ -465,9 +465,7 @@ impl Node {
             };
             let records = remote.nodes().flatten();
             for record in records.filter(|it| it.state == NodeStateKind::Alive) {
-                let port = self.cx.port_of(record.port);
-                let ip = ip_from_bytes(record.addr);
-                let addr = ip.map(|ip| SocketAddr::new(ip.to_canonical(), port));
+                let addr = self.cx.address_in(&record);
                 if let Some(is_skipped) = addr.and_then(|addr| skipped.get_mut(&addr)) {
                     *is_skipped = true;
                 }
@@ -511,12 +509,9 @@ impl Node {
             .flatten()
             .filter(|record| *record.name != *own)
             .any(|record| {
-                let Some(ip) = ip_from_bytes(record.addr) else {
+                let Some(addr) = self.cx.address_in(&record) else {
                     return false;
                 };
-                // Canonicalize to match the table, whichever form of an IPv4 address the record
-                // uses.
-                let addr = SocketAddr::new(ip.to_canonical(), self.cx.port_of(record.port));
                 let entry = self.cx.table.find(record.name).map(|id| &self.cx.table[id]);
                 let is_ours = entry.is_some_and(|entry| {
                     entry.status.is_some_and(|status| status != Status::Left)
