@@ -452,7 +452,8 @@ async fn missed_events(world: World) -> Result<f64> {
         let write = || write_at(&cluster, device, Method::PUT, "/v1/kv/back", Vec::new());
         persist("the device can write", write).await?;
         unusable = began.elapsed();
-        idle(90 * SECOND).await
+        // One copy of the events takes about 30 s, so this leaves no time for a second one.
+        idle(40 * SECOND).await
     });
     let failures = failures.await?;
     ensure!(failures == 0, "{failures} members were declared failed");

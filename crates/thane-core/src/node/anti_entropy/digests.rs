@@ -295,6 +295,11 @@ impl AntiEntropy {
 /// If Serf has replaced Thane on that host before any member noticed, only a full exchange
 /// makes it refute the capabilities of its predecessor.
 pub(in crate::node) fn rejoin_without_digest(cx: &mut Context, name: &Arc<str>, addr: SocketAddr) {
+    // A member on a slow line turns a second comparison away like this. A full exchange would send it
+    // all recent events.
+    if cx.table.find(name).is_some_and(|id| cx.has_slow_line(id)) {
+        return;
+    }
     let purpose = Purpose::Ask {
         seq: cx.next_seq(),
         target: name.clone(),
