@@ -154,6 +154,10 @@ impl Node {
         let cx = &mut self.cx;
         let line = &mut self.own_line;
         let may_announce = cx.observes() && !self.layers.is_empty() && !cx.is_own_line_slow();
+        // A packet that has come through TCP does not show that acks could arrive.
+        if cx.tunnels.sender.is_some() {
+            return;
+        }
         if !may_announce || line.is_fast || !line.overflow.packet_arrived(cx, from) {
             return;
         }

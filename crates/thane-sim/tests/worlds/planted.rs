@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{
-    Config, Event, Key, Node, Output, QueryReply, Replay, Seed, State, Status, StopReason, Tags,
-    Time,
+    Capabilities, Config, Event, Key, Node, Output, QueryReply, Replay, Seed, State, Status,
+    StopReason, Tags, Time,
 };
 use thane_sim::check::Watch;
 use thane_sim::{
@@ -439,8 +439,9 @@ fn a_queue_that_grows_without_limit_is_found() {
         fn meddles(&mut self, now: Time, _: ProcessId, node: &mut Node) {
             // Do this immediately, before it knows any peers.
             if node.config().max_queue_depth == 4096 {
-                // An event buffer this large disables rate limiting.
+                // An event buffer this large disables rate limiting, and receipts need the ring.
                 let config = Config {
+                    abilities: node.config().abilities.without(Capabilities::RING_GOSSIP),
                     max_queue_depth: 1 << 20,
                     event_buffer_size: 1 << 20,
                     ..node.config().clone()
