@@ -754,7 +754,7 @@ impl Node {
             Timer::ReconnectTick => Serf::reconnect_tick(&mut self.cx),
             Timer::QueueTick => {
                 Dissemination::queue_tick(&mut self.cx);
-                self.serf.user_events.forget_old(self.cx.now);
+                self.serf.user_events.tick(&mut self.cx);
             }
             Timer::OpStage { op } => self.op_stage_ended(op),
             Timer::QueryEnd { ltime, id } => {

@@ -299,6 +299,9 @@ counters! {
     user_events_sent_again,
     /// Lamport times evicted from the user event buffer because it used too much memory.
     user_event_times_given_up,
+    /// User events that never arrived and can no longer be fetched, estimated from gaps in their
+    /// Lamport times.
+    user_events_missed,
     /// New queries accepted.
     queries_accepted,
     /// Queries dropped because they were too old to check for duplicates, or predate a join.

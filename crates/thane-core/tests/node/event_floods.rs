@@ -16,6 +16,8 @@ const BURST: usize = 256;
 const RATE_UP_TO_9: usize = 1280;
 const RATE_UP_TO_99: usize = 640;
 const RECENT: usize = 512;
+/// Events are retained for 10 s, and members check for missed ones every 30 s.
+const REPORTED_AFTER: Duration = Duration::from_secs(45);
 
 /// No periodic exchange can deliver the events instead, and no compression hides their size.
 fn config(at: usize) -> Config {
@@ -76,6 +78,15 @@ impl Flood {
         for at in 0..self.net.nodes.len() {
             assert_eq!(self.delivered(at), self.accepted, "events at n{at}");
         }
+        self.net.run(REPORTED_AFTER);
+        for at in 0..self.net.nodes.len() {
+            assert_eq!(self.missed(at), 0, "reported by n{at}");
+        }
+    }
+
+    /// The number of events that a member reports as missed.
+    fn missed(&self, at: usize) -> usize {
+        self.net.nodes[at].node.counters().user_events_missed as usize
     }
 
     /// The number of Lamport times that a member remembers.
@@ -178,7 +189,7 @@ fn a_sender_that_reaches_no_member_waits_and_loses_nothing() {
 
 #[test]
 fn a_member_that_stalls_during_a_flood_catches_up() {
-    // One of these members is the sender's witness.
+    // One of these members confirms the sender's events.
     for (stalled, flood_after) in [(1, ms(0)), (2, ms(100)), (3, ms(2_000))] {
         let mut flood = Flood::new(4);
         flood.run(ms(500));
@@ -200,6 +211,30 @@ fn members_that_stall_together_catch_up_together() {
     flood.net.down.clear();
     flood.run(ms(500));
     flood.assert_complete();
+}
+
+#[test]
+fn a_member_that_was_away_for_too_long_reports_the_events_that_it_missed() {
+    for is_restarted in [false, true] {
+        let mut flood = Flood::new(3);
+        flood.run(ms(100));
+        flood.net.run(ms(1_000));
+        let earlier = std::mem::take(&mut flood.net.nodes[2].events);
+        flood.net.down.insert(2);
+        flood.run(ms(2_000));
+        flood.net.run(ms(90_000));
+        flood.net.down.clear();
+        if is_restarted {
+            let snapshot = flood.net.nodes[2].node.to_restore();
+            start_with(&mut flood.net, 2, snapshot);
+        }
+        flood.net.run(ms(60_000) + REPORTED_AFTER);
+        flood.net.nodes[2].events.extend(earlier);
+
+        let lost = flood.accepted - flood.delivered(2);
+        assert!(lost > RECENT, "{lost}");
+        assert_eq!([0, 1, 2].map(|at| flood.missed(at)), [0, 0, lost]);
+    }
 }
 
 #[test]
@@ -227,6 +262,9 @@ fn a_join_with_replay_brings_only_the_recent_events() {
     joiner.join(flood.net.now, &[seed], Replay::Old).unwrap();
     flood.net.run(ms(3_000));
     assert_eq!(flood.delivered(2), RECENT);
+    flood.run(ms(1_000));
+    flood.net.run(REPORTED_AFTER);
+    assert_eq!(flood.missed(2), 0, "these events predate the member");
 }
 
 #[test]

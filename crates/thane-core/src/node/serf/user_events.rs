@@ -29,7 +29,6 @@ use crate::layer::Heard;
 use crate::membership::entry::Entry;
 use crate::snapshot::SeenEvent;
 use crate::util::digest::mix;
-use crate::util::time::Time;
 
 /// An event may share other events' Lamport time only if it is in the newest fraction (1/n) of the
 /// remembered range.
@@ -324,9 +323,28 @@ impl UserEvents {
         self.repair.note_clock(cx, &self.buffer, self.clock.time());
     }
 
-    /// Frees the events that were retained during a burst, even if no event follows it.
-    pub(crate) fn forget_old(&mut self, now: Time) {
-        self.buffer.forget_old(self.buffer.newest(), now);
+    /// Frees the events that were retained during a burst, even if no event follows it, and reports
+    /// the events that can no longer be fetched.
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
+        self.buffer.forget_old(self.buffer.newest() + 1, cx.now);
+        let total = self.buffer.missed_times();
+        let missed = total - std::mem::replace(&mut cx.counters.user_events_missed, total);
+        if missed == 0 {
+            return;
+        }
+        let text = || {
+            format!(
+                "missed about {missed} user events that other members no longer remember; this \
+                 node or their sender was down, stalled, cut off or on a line too slow for them"
+            )
+        };
+        cx.notice(
+            Level::Warn,
+            Subsystem::Serf,
+            "user_events_missed",
+            None,
+            text,
+        );
     }
 }
 

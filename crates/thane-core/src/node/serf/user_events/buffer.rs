@@ -62,6 +62,11 @@ pub(crate) struct EventBuffer {
     before: BTreeSet<SeenEvent>,
     /// The number of Lamport times evicted because of the byte limit.
     evicted_times: u64,
+    /// The time before which gaps have been counted. `None` until this node knows where its events
+    /// begin.
+    counted_before: Option<u64>,
+    /// The number of Lamport times whose events never arrived.
+    missed_times: u64,
 }
 
 /// The result of adding an event.
@@ -94,6 +99,7 @@ impl EventBuffer {
         self.ignore_before(declined + 1);
         self.newest = self.newest.max(newest);
         self.forgotten_before = self.forgotten_before.max(self.first_recent(newest + 1));
+        self.counted_before = (newest > 0).then_some(newest + 1);
         self.before
             .extend(seen.into_iter().filter(|event| event.ltime > declined));
     }
@@ -169,6 +175,11 @@ impl EventBuffer {
         self.evicted_times
     }
 
+    /// The number of Lamport times whose events never arrived, and that no member remembers.
+    pub(crate) fn missed_times(&self) -> u64 {
+        self.missed_times
+    }
+
     /// The number of remembered Lamport times, and their size in bytes.
     pub(crate) fn held(&self) -> (usize, usize) {
         (self.slots.len(), self.bytes)
@@ -236,9 +247,14 @@ impl EventBuffer {
     pub(crate) fn forget_old(&mut self, clock: u64, now: Time) {
         let first_recent = self.first_recent(clock);
         let first_retained = self.first_retained(clock);
-        while let Some((ltime, slot)) = self.slots.first_key_value() {
-            let is_retained = *ltime >= first_retained && now.since(slot.arrived) < RETENTION;
-            if *ltime >= first_recent || is_retained {
+        while let Some((&ltime, slot)) = self.slots.first_key_value() {
+            let is_retained = ltime >= first_retained && now.since(slot.arrived) < RETENTION;
+            if is_retained {
+                break;
+            }
+            if ltime >= first_recent {
+                // Other members have stopped retaining the earlier events by now.
+                self.count_gap_before(first_recent);
                 break;
             }
             self.forget_oldest();
@@ -255,7 +271,18 @@ impl EventBuffer {
         let (ltime, slot) = self.slots.pop_first()?;
         self.bytes -= cost(&slot.events);
         self.forgotten_before = self.forgotten_before.max(ltime + 1);
+        self.count_gap_before(ltime);
+        self.counted_before = self.counted_before.max(Some(ltime + 1));
         Some(ltime)
+    }
+
+    /// Counts the times before `end` as missed, unless they were counted, delivered or unwanted. No
+    /// event before `end` may be remembered.
+    fn count_gap_before(&mut self, end: u64) {
+        if let Some(counted) = self.counted_before {
+            self.missed_times += end.saturating_sub(counted.max(self.min_time));
+            self.counted_before = Some(counted.max(end));
+        }
     }
 
     /// Enforces the byte limit. An evicted event must not be delivered twice, so events that old
@@ -280,4 +307,34 @@ fn cost(events: &[NameAndPayload]) -> usize {
         .iter()
         .map(|(name, payload)| EVENT_COST + name.len() + payload.len())
         .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns what a buffer of the default size holds after 20,000 events that arrive together.
+    fn held_after_burst(payload: &[u8]) -> (usize, usize) {
+        let mut buffer = EventBuffer::new(512);
+        for ltime in 1..=20_000 {
+            let event = UserEvent {
+                ltime,
+                name: "burst",
+                payload: Some(payload),
+                coalesce: false,
+            };
+            let verdict = buffer.admit(&event, ltime + 1, Time::ZERO, true);
+            assert_eq!(verdict, Verdict::News);
+        }
+        assert_eq!((buffer.evicted_times(), buffer.missed_times()), (0, 0));
+        buffer.held()
+    }
+
+    #[test]
+    fn retained_events_stay_within_the_documented_limits() {
+        let (times, _) = held_after_burst(b"small");
+        assert_eq!(times, 16_384);
+        let (_, bytes) = held_after_burst(&[7; 1200]);
+        assert_eq!(bytes.div_ceil(1 << 20), 8);
+    }
 }
