@@ -202,7 +202,11 @@ impl Context {
     pub(crate) fn queue_ours(&mut self, queue: Queue, message: &[u8]) {
         self.note_own_message();
         if queue == Queue::Events {
-            self.require_receipt(self.shared(None, &frame(message)));
+            let event = self.shared(None, &frame(message));
+            if self.leaves_event_to_confirmer() {
+                return self.send_to_confirmer(event);
+            }
+            self.require_receipt(event);
         }
         self.queue_with(queue, message, BroadcastQueue::queue_ours);
     }

@@ -2,12 +2,15 @@
 //!
 //! Gossip repairs the loss of single copies. If the sender's own line overflows, however, all copies
 //! of an event are lost together, and no other member can supply it. A sender of many events
-//! therefore also hands each one to a *witness*, one of its successors on the ring, in a packet with
+//! therefore also hands each one to a *confirmer*, one of its successors on the ring, in a packet with
 //! a ping. The ack is the receipt. Events without one are sent again.
 //!
 //! The application must wait while a *window* of events has no receipt. As in TCP, the window grows
 //! with prompt receipts and shrinks with late or missing ones, so the sender settles at the rate that
-//! its line carries. A member that has announced a slow line has a fixed rate instead.
+//! its line carries.
+//!
+//! A member that has announced a [slow line](super::slow_lines) cannot afford gossip as well. During a
+//! series it sends only the confirmer's copy, at the rate of that line, and the confirmer spreads it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use std::time::Duration;
 use thane_wire::limits::COMPOUND_PARTS_MAX;
 
 use super::Context;
-use super::queues::parts;
+use super::queues::{bytes_of, parts};
 use super::send_rate::RUSH_GAP;
 use crate::gossip::broadcast_queue::{Message, PART_BYTES};
 use crate::timers::Timer;
@@ -51,12 +54,12 @@ pub(crate) struct Receipts {
     /// The number of events in the current series, and when the last one was sent.
     series: (u32, Time),
     unsent: VecDeque<Arc<Message>>,
-    /// The packets that the witness has not acknowledged, oldest first.
+    /// The packets that the confirmer has not acknowledged, oldest first.
     in_flight: VecDeque<Packet>,
     window: Window,
-    /// Selects the witness among the successors. It moves on after each timeout.
+    /// Selects the confirmer among the successors. It moves on after each timeout.
     turn: usize,
-    /// The fastest receipt from this witness.
+    /// The fastest receipt from this confirmer.
     fastest: Option<Duration>,
     /// The number of timeouts since the last receipt.
     timeouts: u32,
@@ -130,6 +133,13 @@ impl Receipts {
         self.unsent.len() + self.events_in_flight()
     }
 
+    /// The size of the events without a receipt, in bytes.
+    pub(super) fn unconfirmed_bytes(&self) -> u64 {
+        let in_flight = self.in_flight.iter().flat_map(|it| &it.events);
+        let events = self.unsent.iter().chain(in_flight);
+        events.map(|event| event.len() as u64).sum()
+    }
+
     /// Whether the last packet has gone unacknowledged for so long that a bare ping should follow it.
     fn needs_follow_up(&self, now: Time, gap: Duration) -> bool {
         let (Some(last), Some(fastest)) = (self.in_flight.back(), self.fastest) else {
@@ -180,7 +190,7 @@ impl Receipts {
         }
     }
 
-    /// Starts over with another witness if the oldest packet is overdue.
+    /// Starts over with another confirmer if the oldest packet is overdue.
     fn check_timeout(&mut self, now: Time, round_trip: Duration) {
         let round_trip = round_trip.max(self.fastest.unwrap_or_default());
         let timeout = 2 * round_trip + TIMEOUT * 2_u32.pow(self.timeouts);
@@ -213,6 +223,18 @@ impl Receipts {
 }
 
 impl Context {
+    /// Whether the next event of this node is left to the confirmer, instead of being gossiped.
+    pub(super) fn leaves_event_to_confirmer(&mut self) -> bool {
+        let is_in_series = self.events.ours() > 0 || self.receipts.unconfirmed() > 0;
+        self.is_own_line_slow() && is_in_series && self.confirmer().is_some()
+    }
+
+    /// Sends an event of this node to the confirmer until a receipt arrives.
+    pub(super) fn send_to_confirmer(&mut self, event: Arc<Message>) {
+        self.receipts.unsent.push_back(event);
+        self.schedule_receipts();
+    }
+
     /// Requires a receipt for an event of this node, if it is part of a long series.
     pub(super) fn require_receipt(&mut self, event: Arc<Message>) {
         let interval = self.config.gossip_interval;
@@ -220,29 +242,25 @@ impl Context {
         let is_continued = self.now.since(last) <= interval || self.receipts.is_scheduled;
         let count = if is_continued { count } else { 0 }.saturating_add(1);
         self.receipts.series = (count, self.now);
-        if count > SERIES_FREE && !interval.is_zero() && self.witness().is_some() {
-            self.receipts.unsent.push_back(event);
-            self.schedule_receipts();
+        if count > SERIES_FREE && !self.is_own_line_slow() && self.confirmer().is_some() {
+            self.send_to_confirmer(event);
         }
     }
 
-    /// Sends the waiting events to the witness, as far as the window allows.
+    /// Sends the waiting events to the confirmer, as far as the window allows.
     pub(crate) fn request_receipts(&mut self) {
         self.receipts.is_scheduled = false;
         let round_trip = self.usual_round_trip().max(self.line_delay());
         self.receipts.check_timeout(self.now, round_trip);
-        let Some(witness) = self.witness() else {
-            // These events are still recent, so state exchanges can repair them.
-            self.receipts.unsent.clear();
-            self.receipts.in_flight.clear();
-            return;
+        let Some(confirmer) = self.confirmer() else {
+            return self.gossip_unconfirmed();
         };
         while self.may_request_receipt() {
-            self.request_receipt(witness);
+            self.request_receipt(confirmer);
         }
         if self.receipts.needs_follow_up(self.now, self.receipts_gap()) {
             let seq = self.next_seq();
-            self.send_test_ping(seq, witness);
+            self.send_test_ping(seq, confirmer);
             self.receipts.note_sent(seq, Vec::new(), self.now);
         }
         if self.receipts.unconfirmed() > 0 {
@@ -253,33 +271,48 @@ impl Context {
         }
     }
 
+    /// Falls back on gossip, because no member can confirm the events.
+    fn gossip_unconfirmed(&mut self) {
+        let receipts = &mut self.receipts;
+        let in_flight = receipts.in_flight.drain(..).flat_map(|it| it.events);
+        for event in in_flight.chain(receipts.unsent.drain(..)) {
+            self.events.queue_ours(event);
+        }
+    }
+
     fn may_request_receipt(&mut self) -> bool {
         let receipts = &self.receipts;
         let has_room = receipts.events_in_flight() < receipts.window.size;
         let is_possible = has_room && !receipts.unsent.is_empty() && self.held.is_none();
-        is_possible && !self.holds_user_messages()
+        is_possible && !self.is_own_rate_used_up() && !self.holds_user_messages()
     }
 
-    fn request_receipt(&mut self, witness: MemberId) {
+    fn request_receipt(&mut self, confirmer: MemberId) {
         let seq = self.next_seq();
-        let ping = self.encode_short_ping(seq, witness);
+        let ping = self.encode_short_ping(seq, confirmer);
         let room = self.packet_room().saturating_sub(PART_BYTES + ping.len());
         let (events, has_room_for_ping) = self.receipts.take_packet(room);
-        let to = self.table[witness].reached_at();
+        if self.is_own_line_slow() {
+            self.fits_slow_line(confirmer, ping.len() + bytes_of(&events));
+        }
+        let to = self.table[confirmer].reached_at();
         if has_room_for_ping {
             // The ping comes first, so that its ack does not carry these events back.
-            self.send_to_member(witness, to, &[vec![&ping[..]], parts(&events)].concat());
+            self.send_to_member(confirmer, to, &[vec![&ping[..]], parts(&events)].concat());
         } else {
-            self.send_to_member(witness, to, &parts(&events));
-            self.send_to_member(witness, to, &[ping]);
+            self.send_to_member(confirmer, to, &parts(&events));
+            self.send_to_member(confirmer, to, &[ping]);
         }
         self.receipts.note_sent(seq, events, self.now);
     }
 
-    /// Returns the member that confirms events, or `None` if no member can or needs to.
-    fn witness(&mut self) -> Option<MemberId> {
+    /// Returns the member that confirms events, or `None` if no member can.
+    fn confirmer(&mut self) -> Option<MemberId> {
+        if self.config.gossip_interval.is_zero() {
+            return None;
+        }
         let mut candidates = self.successors().to_vec();
-        candidates.retain(|id| !self.is_path_slow(*id) && !self.needs_tunnel(*id));
+        candidates.retain(|id| !self.has_slow_line(*id) && !self.needs_tunnel(*id));
         candidates.retain(|id| self.can_test_with(*id));
         let position = self.receipts.turn.checked_rem(candidates.len())?;
         Some(candidates[position])

@@ -80,7 +80,7 @@ impl Context {
             .inspect_err(|_not_yet| self.counters.messages_put_off += 1)
     }
 
-    fn wait_to_send(&self, queue: Queue) -> Result<(), CommandError> {
+    fn wait_to_send(&mut self, queue: Queue) -> Result<(), CommandError> {
         let (what, waiting, remembered, pace) = match queue {
             Queue::Queries => (
                 "queries",
@@ -101,7 +101,12 @@ impl Context {
         let mut retry_after = pace.wait(self.now, self.allowance(remembered));
         let is_queue_full = waiting >= (remembered / WAITING_SHARE).max(1);
         let awaits_receipts = queue == Queue::Events && self.receipts.is_window_full();
-        if is_queue_full || awaits_receipts {
+        let awaits_line = queue == Queue::Events && self.is_event_backlog_full();
+        if awaits_line {
+            // Regular rounds repeat each event, so only rushes keep up with an application that waits.
+            self.send_rate.crowded = Some(self.now);
+        }
+        if is_queue_full || awaits_receipts || awaits_line {
             retry_after = retry_after.max(self.config.gossip_interval.mul_f64(RUSH_GAP));
         }
         if retry_after.is_zero() {

@@ -22,6 +22,9 @@ const PING_TIMEOUT: Duration = Duration::from_millis(300);
 /// The window applies to user events and queries for this long after the application has sent one. That
 /// outlasts its last copy. A member that only relays sends about as much as its line delivers.
 const ORIGIN_FOR: Duration = Duration::from_secs(10);
+/// Maximum bytes of a slow member's own events that wait for its line. Even at the rate of a line that
+/// is draining, they pass within the 5 s that a stopping agent allows.
+const SLOW_BACKLOG_BYTES: u64 = 3000;
 
 #[derive(Debug)]
 pub(crate) struct SendWindow {
@@ -88,6 +91,18 @@ impl Context {
     /// Whether user events and queries must stay in their queues until the window opens.
     pub(crate) fn holds_user_messages(&mut self) -> bool {
         self.now < self.send_window.origin_until && self.gossip_allowance() == Some(0)
+    }
+
+    /// Whether this node has as many events queued as its line is known to carry in a few seconds.
+    /// Further events would be lost if the node stopped.
+    pub(super) fn is_event_backlog_full(&mut self) -> bool {
+        if self.is_own_line_slow() {
+            let backlog = self.events.our_bytes() + self.receipts.unconfirmed_bytes();
+            return backlog >= SLOW_BACKLOG_BYTES;
+        }
+        let window = self.send_window.size;
+        let is_filled = window < BYTES_UNLIMITED && self.events.our_bytes() >= window;
+        is_filled && self.gossip_allowance().is_some()
     }
 
     /// Returns `None` if no member can be pinged, as in a cluster of Serf agents.

@@ -24,7 +24,8 @@ use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
 /// The rate of the layers' packets that one member may send to a slow member, and that a slow member
-/// may send in all. It is a third of 64 kbit/s, which leaves room for probes and streams.
+/// may send in all, together with a series of its user events. It is a third of 64 kbit/s, which leaves
+/// room for probes and streams.
 const BYTES_PER_SECOND: u32 = 2700;
 /// The rate at which a slow member sends while its line has a queue, so that the queue drains.
 const DRAINING_BYTES_PER_SECOND: u32 = 700;

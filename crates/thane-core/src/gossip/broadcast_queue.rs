@@ -189,6 +189,13 @@ impl BroadcastQueue {
         self.ours.len()
     }
 
+    /// The size of those messages, in bytes. It visits every queued message.
+    pub(crate) fn our_bytes(&self) -> u64 {
+        let entries = self.entries.iter().flatten();
+        let ours = entries.filter(|entry| self.ours.contains(&entry.number));
+        ours.map(|entry| u64::from(entry.length)).sum()
+    }
+
     /// Removes the queued statement about `name`, if any.
     pub(crate) fn withdraw(&mut self, name: &str) {
         if let Some(slot) = self.by_name.find(name, |slot| name_in(&self.entries, slot)) {

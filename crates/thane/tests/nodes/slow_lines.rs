@@ -211,6 +211,47 @@ async fn a_members_own_burst_of_events_waits_for_its_line() {
     }
 }
 
+/// Sends full-size events from a member on this line, stops that member as an agent would, and checks
+/// that the others have every event. Returns the number of packets that overflowed the line.
+async fn send_events_and_stop(line: Line, profile: Profile, events: u32) -> u64 {
+    let case = format!("{events} events, {profile:?}, {line:?}");
+    let net = Network::new(1);
+    let nodes = cluster(4, |name| builder(&net, name).profile(profile)).await;
+    let (sender, others) = nodes.split_last().unwrap();
+    net.set_line("n3", line);
+    for number in 0..events {
+        let event = sender.user_event("burst", noise(number, 440), Coalesce::No);
+        event.await.expect(&case);
+    }
+    assert_eq!(sender.finish_user_events(5 * SECOND).await, 0, "{case}");
+    sender.shutdown().await;
+
+    sleep(10 * SECOND).await;
+    for node in others {
+        let delivered = node.counters().await.user_events_delivered;
+        assert_eq!(delivered, u64::from(events), "{case}");
+    }
+    net.usage("n3").packets_dropped
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_stops_after_a_burst_has_sent_every_event() {
+    let lossy = SLOWEST.loss(0.05).delay(SECOND / 10);
+    for line in [lossy, Line::kilobits(256), Line::kilobits(1000)] {
+        // The shorter burst ends before the member knows its line.
+        for (profile, events) in [(Profile::Lan, 20), (Profile::Lan, 100), (Profile::Wan, 100)] {
+            send_events_and_stop(line, profile, events).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn state_exchanges_during_a_long_burst_do_not_fill_the_senders_line() {
+    for profile in [Profile::Lan, Profile::Wan] {
+        assert_eq!(send_events_and_stop(SLOWEST, profile, 400).await, 0);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_publisher_on_a_slow_line_sends_each_message_about_once() {
     const MESSAGES: u32 = 300;

@@ -37,6 +37,10 @@ use crate::util::digest::mix;
 use crate::util::encoded;
 use crate::util::member_id::MemberId;
 
+/// A slow member that is sending events leaves the newest fraction (1/n) of the recent ones out of a
+/// comparison. That covers its backlog, even of the smallest events.
+const UNSETTLED_SHARE: u64 = 4;
+
 /// The core's next step in an exchange.
 #[derive(Debug)]
 pub(in crate::node) enum Move {
@@ -89,7 +93,13 @@ impl Node {
             u64::MAX => buffer.first_recent(clock),
             _ => buffer.first_retained(clock),
         };
-        let event_times: Range<u64> = events.start.max(first)..events.end;
+        let mut event_times: Range<u64> = events.start.max(first)..events.end;
+        // Events on their way would make the digests differ, and all recent events would fill the line.
+        if self.cx.is_own_line_slow() && self.cx.events_being_sent() > 0 {
+            let unsettled = self.cx.config.event_buffer_size as u64 / UNSETTLED_SHARE;
+            let settled = clock.saturating_sub(unsettled).max(event_times.start);
+            event_times.end = event_times.end.min(settled);
+        }
         let members = self
             .cx
             .table
