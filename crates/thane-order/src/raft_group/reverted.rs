@@ -20,7 +20,7 @@ use thane::sync::lock;
 use thane::topics::authority::REVERTED_DISK;
 use thane_wire::wire;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{RPC_TIMEOUT, RaftGroup, stopped};
 use crate::disk::{FILE, Write};
@@ -34,6 +34,10 @@ const QUERY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long after its start a voter also respects entries that are not known to be committed. Their
 /// holder may be unable to win an election, so this cannot last.
 const UNCOMMITTED_FOR: Duration = Duration::from_secs(3);
+/// How long a voter stays out of elections if a majority has committed a conflicting history. Their next
+/// leader then stops it, whereas it would stop all of them if it won. They may be unable to elect one,
+/// so this cannot last either.
+const ABSTAINS_FOR: Duration = Duration::from_secs(10);
 
 /// How far the logs of the other voters go.
 #[derive(Debug, Clone, Copy, Default)]
@@ -47,9 +51,12 @@ impl<M: Member> RaftGroup<M> {
     /// committed.
     pub(super) async fn learn_voting_floor(self: Arc<Self>) {
         let mut committed = None;
+        let mut outvoted_since = None;
         loop {
+            let others = self.others(&self.metrics());
+            let voters = others.len() + 1;
             let mut queries = JoinSet::new();
-            for (disk, name) in self.others(&self.metrics()) {
+            for (disk, name) in others {
                 let network = self.network.clone();
                 queries.spawn(async move {
                     network
@@ -58,6 +65,7 @@ impl<M: Member> RaftGroup<M> {
                 });
             }
             let mut last = None;
+            let mut conflicts = 0;
             for response in queries.join_all().await {
                 if let Ok(VoterResponse::Progress {
                     last: theirs,
@@ -66,13 +74,18 @@ impl<M: Member> RaftGroup<M> {
                 {
                     last = last.max(theirs);
                     committed = committed.max(known);
+                    conflicts += usize::from(known.is_some_and(|it| self.log.contradicts(it)));
                 }
             }
             if self.has_leader() && self.log.last() >= committed {
                 *lock(&self.floor) = Some(VotingFloor::default());
                 return;
             }
-            *lock(&self.floor) = Some(VotingFloor { committed, last });
+            if conflicts > voters / 2 {
+                outvoted_since.get_or_insert_with(Instant::now);
+            }
+            let abstains = outvoted_since.is_some_and(|since| since.elapsed() < ABSTAINS_FOR);
+            *lock(&self.floor) = (!abstains).then_some(VotingFloor { committed, last });
             sleep(QUERY_INTERVAL).await;
         }
     }

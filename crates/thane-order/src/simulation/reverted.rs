@@ -188,6 +188,35 @@ fn two_stale_voters_do_not_elect_each_other_while_a_third_has_more() {
     assert!(in_virtual_time(findings(Bug::InVoters(PlantedBug::TrustsItsDisk))).0);
 }
 
+#[test]
+fn a_voter_with_a_lost_commit_and_a_later_term_does_not_stop_the_majority() {
+    in_virtual_time(async {
+        let (world, mut publisher) = three_voters(Bug::None).await;
+        lead(&world, "a").await;
+        sleep(SECOND).await;
+        let image = world.disk("b").backup();
+        world.crash("c");
+        for name in ["b", "a", "b", "a"] {
+            lead(&world, name).await;
+        }
+        for text in ["only on a and b", "this too"] {
+            assert!(publisher.commits(text).await);
+        }
+        world.crash("a");
+        revert(&world, "b", image);
+        world.start("c");
+        sleep(PEACE).await;
+        assert!(publisher.commits("only on b and c").await);
+
+        world.start("a");
+        sleep(PEACE).await;
+        assert!(publisher.commits("last").await);
+        let (_, voters) = leader(&world).await.unwrap();
+        let reached: Vec<_> = voters.iter().map(|it| it.is_reached).collect();
+        assert_eq!(reached, [false, true, true]);
+    });
+}
+
 fn number(rng: &mut SimRng) -> u64 {
     if rng.chance(0.05) {
         u64::MAX - rng.below(2) as u64
