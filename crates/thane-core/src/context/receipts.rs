@@ -1,16 +1,18 @@
 //! Receipts: proof that a series of this node's user events has reached another member.
 //!
 //! Gossip repairs the loss of single copies. If the sender's own line overflows, however, all copies
-//! of an event are lost together, and no other member can supply it. A sender of many events
-//! therefore also hands each one to a *confirmer*, one of its successors on the ring, in a packet with
-//! a ping. The ack is the receipt. Events without one are sent again.
+//! of an event are lost together, and no other member can supply it. In a series of events, the sender
+//! therefore also hands each one to a *confirmer*, in a packet with a ping. The ack is the receipt. Events
+//! without one are sent again. The confirmer is a successor on the ring if possible, but a Serf agent
+//! will do.
 //!
 //! The application must wait while a *window* of events has no receipt. As in TCP, the window grows
 //! with prompt receipts and shrinks with late or missing ones, so the sender settles at the rate that
 //! its line carries.
 //!
-//! A member that has announced a [slow line](super::slow_lines) cannot afford gossip as well. During a
-//! series it sends only the confirmer's copy, at the rate of that line, and the confirmer spreads it.
+//! A member that has announced a [slow line](super::slow_lines) cannot afford gossip as well. It sends
+//! only the confirmer's copy, at the rate of that line, and the confirmer spreads it. That confirmer is
+//! its predecessor, which would otherwise send each event back, and so crowd out the events of others.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,14 +23,16 @@ use thane_wire::limits::COMPOUND_PARTS_MAX;
 use super::Context;
 use super::queues::{bytes_of, parts};
 use super::send_rate::RUSH_GAP;
+use crate::api::member::State;
 use crate::gossip::broadcast_queue::{Message, PART_BYTES};
+use crate::membership::entry::Entry;
 use crate::timers::Timer;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
-/// The number of events in a series that need no receipt. State exchanges repair that many, and
-/// ordinary use then costs no extra packets.
-const SERIES_FREE: u32 = 16;
+/// An event needs no receipt after this much silence, so occasional events cost no extra packets. The
+/// copies of the previous event have passed even a line of 64 kbit/s by then.
+const SERIES_GAP: Duration = Duration::from_secs(1);
 /// The first window, in events. It sustains the highest rate if receipts take up to two rushes.
 const WINDOW_AT_START: usize = 64;
 /// Minimum window: one packet of full-size events.
@@ -47,22 +51,36 @@ const TIMEOUT: Duration = Duration::from_millis(300);
 const FOLLOW_UPS_MAX: usize = 3;
 /// The timeout doubles at most this often, which is enough for the longest supported queue.
 const DOUBLINGS_MAX: u32 = 4;
+/// The number of random members among which a stand-in is sought. It bounds the cost for each event
+/// in a cluster where none is suitable.
+const STAND_IN_SAMPLE: usize = 8;
+/// How long a slow member uses other confirmers after a timeout. It is as long as a stopping agent
+/// waits, so a predecessor that has crashed delays a stop only once.
+const PREDECESSOR_AVOIDED_FOR: Duration = Duration::from_secs(5);
 
 /// The events of this node that have no receipt yet.
 #[derive(Debug)]
 pub(crate) struct Receipts {
-    /// The number of events in the current series, and when the last one was sent.
-    series: (u32, Time),
+    /// Until when another event continues the series.
+    series_until: Time,
     unsent: VecDeque<Arc<Message>>,
     /// The packets that the confirmer has not acknowledged, oldest first.
     in_flight: VecDeque<Packet>,
     window: Window,
     /// Selects the confirmer among the successors. It moves on after each timeout.
     turn: usize,
+    /// The confirmer while no successor is suitable. Each timeout replaces it.
+    stand_in: Option<Arc<str>>,
+    /// Until when a slow member leaves out its predecessor, because of a timeout.
+    avoids_predecessor_until: Time,
     /// The fastest receipt from this confirmer.
     fastest: Option<Duration>,
     /// The number of timeouts since the last receipt.
     timeouts: u32,
+    /// Whether events were left unsent at the last opportunity.
+    is_behind: bool,
+    /// How many of the events were accepted before the line turned slow.
+    backlog: usize,
     is_scheduled: bool,
 }
 
@@ -106,7 +124,7 @@ impl Window {
 impl Default for Receipts {
     fn default() -> Self {
         Self {
-            series: (0, Time::ZERO),
+            series_until: Time::ZERO,
             unsent: VecDeque::new(),
             in_flight: VecDeque::new(),
             window: Window {
@@ -115,8 +133,12 @@ impl Default for Receipts {
                 shrunk_at: Time::ZERO,
             },
             turn: 0,
+            stand_in: None,
+            avoids_predecessor_until: Time::ZERO,
             fastest: None,
             timeouts: 0,
+            is_behind: false,
+            backlog: 0,
             is_scheduled: false,
         }
     }
@@ -126,6 +148,11 @@ impl Receipts {
     /// Whether the application must wait before it sends another event.
     pub(super) fn is_window_full(&self) -> bool {
         self.unconfirmed() >= self.window.size
+    }
+
+    /// Whether the confirmer's copies are waiting for the line. They then go before any gossip.
+    pub(super) fn is_behind(&self) -> bool {
+        self.is_behind
     }
 
     /// The number of events without a receipt.
@@ -172,6 +199,7 @@ impl Receipts {
         let fastest = self.fastest.map_or(round_trip, |it| it.min(round_trip));
         self.fastest = Some(fastest);
         self.timeouts = 0;
+        self.backlog = self.backlog.saturating_sub(packet.events.len());
         if round_trip > fastest + QUEUEING_MAX {
             self.window.shrink(WINDOW_MIN, packet.sent, now);
         } else {
@@ -199,6 +227,8 @@ impl Receipts {
             self.send_again(self.in_flight.len(), now);
             self.timeouts = DOUBLINGS_MAX.min(self.timeouts + 1);
             self.turn = self.turn.wrapping_add(1);
+            self.stand_in = None;
+            self.avoids_predecessor_until = now + PREDECESSOR_AVOIDED_FOR;
             self.fastest = None;
         }
     }
@@ -225,8 +255,17 @@ impl Receipts {
 impl Context {
     /// Whether the next event of this node is left to the confirmer, instead of being gossiped.
     pub(super) fn leaves_event_to_confirmer(&mut self) -> bool {
-        let is_in_series = self.events.ours() > 0 || self.receipts.unconfirmed() > 0;
-        self.is_own_line_slow() && is_in_series && self.confirmer().is_some()
+        self.is_own_line_slow() && self.confirmer().is_some()
+    }
+
+    /// Stops gossiping this node's events, because its line has turned slow. Those that the line may
+    /// have dropped have a receipt or await one.
+    pub(crate) fn leave_backlog_to_confirmer(&mut self) {
+        if self.leaves_event_to_confirmer() {
+            self.receipts.backlog = self.receipts.unconfirmed();
+            self.events.remove_ours();
+            self.ring.forget_user_messages();
+        }
     }
 
     /// Sends an event of this node to the confirmer until a receipt arrives.
@@ -235,14 +274,12 @@ impl Context {
         self.schedule_receipts();
     }
 
-    /// Requires a receipt for an event of this node, if it is part of a long series.
+    /// Requires a receipt for an event of this node, unless it finds the line idle.
     pub(super) fn require_receipt(&mut self, event: Arc<Message>) {
-        let interval = self.config.gossip_interval;
-        let (count, last) = self.receipts.series;
-        let is_continued = self.now.since(last) <= interval || self.receipts.is_scheduled;
-        let count = if is_continued { count } else { 0 }.saturating_add(1);
-        self.receipts.series = (count, self.now);
-        if count > SERIES_FREE && !self.is_own_line_slow() && self.confirmer().is_some() {
+        let is_in_series = self.now < self.receipts.series_until || self.receipts.is_scheduled;
+        self.receipts.series_until = self.now + SERIES_GAP;
+        let is_at_risk = is_in_series || self.is_line_delayed() || self.holds_user_messages();
+        if is_at_risk && self.confirmer().is_some() {
             self.send_to_confirmer(event);
         }
     }
@@ -258,9 +295,11 @@ impl Context {
         while self.may_request_receipt() {
             self.request_receipt(confirmer);
         }
+        self.receipts.is_behind = !self.receipts.unsent.is_empty();
         if self.receipts.needs_follow_up(self.now, self.receipts_gap()) {
             let seq = self.next_seq();
-            self.send_test_ping(seq, confirmer);
+            let ping = self.encode_receipt_request(seq, confirmer);
+            self.send_to_member(confirmer, self.table[confirmer].reached_at(), &[ping]);
             self.receipts.note_sent(seq, Vec::new(), self.now);
         }
         if self.receipts.unconfirmed() > 0 {
@@ -274,6 +313,8 @@ impl Context {
     /// Falls back on gossip, because no member can confirm the events.
     fn gossip_unconfirmed(&mut self) {
         let receipts = &mut self.receipts;
+        receipts.is_behind = false;
+        receipts.backlog = 0;
         let in_flight = receipts.in_flight.drain(..).flat_map(|it| it.events);
         for event in in_flight.chain(receipts.unsent.drain(..)) {
             self.events.queue_ours(event);
@@ -284,12 +325,23 @@ impl Context {
         let receipts = &self.receipts;
         let has_room = receipts.events_in_flight() < receipts.window.size;
         let is_possible = has_room && !receipts.unsent.is_empty() && self.held.is_none();
-        is_possible && !self.is_own_rate_used_up() && !self.holds_user_messages()
+        // The backlog would take too long at the fixed rate, and one packet at a time fills no line.
+        let is_exempt = receipts.backlog > 0 && receipts.in_flight.is_empty();
+        let must_wait = self.is_own_rate_used_up() && !is_exempt;
+        is_possible && !must_wait && self.gossip_allowance() != Some(0)
+    }
+
+    fn encode_receipt_request(&self, seq: u32, confirmer: MemberId) -> Vec<u8> {
+        if self.has_short_pings(confirmer) {
+            self.encode_short_ping(seq, confirmer)
+        } else {
+            self.encode_ping(seq, &self.table[confirmer].name)
+        }
     }
 
     fn request_receipt(&mut self, confirmer: MemberId) {
         let seq = self.next_seq();
-        let ping = self.encode_short_ping(seq, confirmer);
+        let ping = self.encode_receipt_request(seq, confirmer);
         let room = self.packet_room().saturating_sub(PART_BYTES + ping.len());
         let (events, has_room_for_ping) = self.receipts.take_packet(room);
         if self.is_own_line_slow() {
@@ -308,14 +360,39 @@ impl Context {
 
     /// Returns the member that confirms events, or `None` if no member can.
     fn confirmer(&mut self) -> Option<MemberId> {
-        if self.config.gossip_interval.is_zero() {
+        if self.config.gossip_interval.is_zero() || !self.uses_ring() || self.doubts_udp() {
             return None;
         }
+        if self.is_own_line_slow()
+            && self.now >= self.receipts.avoids_predecessor_until
+            && let Some(id) = self.predecessor().filter(|id| self.can_confirm(*id))
+        {
+            return Some(id);
+        }
         let mut candidates = self.successors().to_vec();
-        candidates.retain(|id| !self.has_slow_line(*id) && !self.needs_tunnel(*id));
-        candidates.retain(|id| self.can_test_with(*id));
-        let position = self.receipts.turn.checked_rem(candidates.len())?;
-        Some(candidates[position])
+        candidates.retain(|id| self.can_confirm(*id));
+        match self.receipts.turn.checked_rem(candidates.len()) {
+            Some(position) => Some(candidates[position]),
+            None => self.stand_in(),
+        }
+    }
+
+    fn stand_in(&mut self) -> Option<MemberId> {
+        let current = self.receipts.stand_in.as_ref();
+        let current = current.and_then(|name| self.table.find(name));
+        if let Some(id) = current.filter(|id| self.can_confirm(*id)) {
+            return Some(id);
+        }
+        let is_alive = |_, entry: &Entry| entry.state == State::Alive;
+        let sample = self.table.choose(&mut self.rng, STAND_IN_SAMPLE, is_alive);
+        let id = sample.into_iter().find(|id| self.can_confirm(*id))?;
+        self.receipts.stand_in = Some(self.table[id].name.clone());
+        Some(id)
+    }
+
+    fn can_confirm(&self, id: MemberId) -> bool {
+        let is_peer = id != self.own && self.table[id].is_live();
+        is_peer && !self.has_slow_line(id) && !self.needs_tunnel(id) && !self.lacks_keys(id)
     }
 
     fn schedule_receipts(&mut self) {

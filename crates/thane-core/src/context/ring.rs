@@ -27,6 +27,8 @@ const REFRESH_INTERVALS: u32 = 30;
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
     successors: Vec<MemberId>,
+    /// The member whose first successor this node was when the successors were computed.
+    predecessor: Option<MemberId>,
     /// The distance of the last successor. A new member beyond it changes nothing.
     span: u64,
     /// Whether some members are not on the ring, and so depend on the full number of random copies.
@@ -58,6 +60,11 @@ impl Context {
         position(&self.table[id].name).wrapping_sub(position(&self.config.name))
     }
 
+    pub(super) fn uses_ring(&self) -> bool {
+        let required = Capabilities::OBSERVERS | Capabilities::RING_GOSSIP;
+        self.config.abilities.has(required)
+    }
+
     fn is_on_ring(&self, id: MemberId) -> bool {
         self.is_observer(id)
             && self.table[id].abilities.has(Capabilities::RING_GOSSIP)
@@ -76,12 +83,7 @@ impl Context {
 
     /// Returns the members that receive the first copies of an update.
     pub(crate) fn successors(&mut self) -> &[MemberId] {
-        if !self
-            .config
-            .abilities
-            .has(Capabilities::OBSERVERS | Capabilities::RING_GOSSIP)
-            || self.is_in_crowd()
-        {
+        if !self.uses_ring() || self.is_in_crowd() {
             return &[];
         }
         if self.now >= self.ring.valid_until
@@ -90,6 +92,7 @@ impl Context {
             let members = self.table.ring().iter().filter(|id| self.is_on_ring(**id));
             let distances: Vec<_> = members.map(|id| (self.distance_to(*id), *id)).collect();
             self.ring.has_outsiders = distances.len() + self.marks.len() + 1 < self.table.live();
+            self.ring.predecessor = distances.iter().max().map(|(_, id)| *id);
             self.ring.successors = nearest(distances);
             self.ring.span = self
                 .ring
@@ -101,6 +104,12 @@ impl Context {
         // Most successors are in other regions, if there are any.
         let count = SUCCESSORS - usize::from(self.prefers_near());
         &self.ring.successors[..count.min(self.ring.successors.len())]
+    }
+
+    /// Returns the member that sends this node a copy of every update, even if its line is slow.
+    pub(super) fn predecessor(&mut self) -> Option<MemberId> {
+        self.successors().first()?;
+        self.ring.predecessor.filter(|id| self.is_on_ring(*id))
     }
 
     /// Sets aside the successors' copies of the update that was just queued.
@@ -170,5 +179,10 @@ impl Context {
 impl Ring {
     pub(crate) fn has_pending(&self) -> bool {
         !self.pending.is_empty()
+    }
+
+    /// Drops the reserved copies of Serf's messages. The queues have other copies of those that matter.
+    pub(super) fn forget_user_messages(&mut self) {
+        self.pending.retain(|packet| !are_for_users(packet));
     }
 }

@@ -90,7 +90,11 @@ impl Context {
 
     /// Whether user events and queries must stay in their queues until the window opens.
     pub(crate) fn holds_user_messages(&mut self) -> bool {
-        self.now < self.send_window.origin_until && self.gossip_allowance() == Some(0)
+        if self.now >= self.send_window.origin_until {
+            return false;
+        }
+        let allowance = self.gossip_allowance();
+        allowance.is_some_and(|bytes| bytes == 0 || self.receipts.is_behind())
     }
 
     /// Whether this node has as many events queued as its line is known to carry in a few seconds.
@@ -101,8 +105,14 @@ impl Context {
             return backlog >= SLOW_BACKLOG_BYTES;
         }
         let window = self.send_window.size;
-        let is_filled = window < BYTES_UNLIMITED && self.events.our_bytes() >= window;
-        is_filled && self.gossip_allowance().is_some()
+        if window >= BYTES_UNLIMITED {
+            return false;
+        }
+        let backlog = self
+            .events
+            .our_bytes()
+            .max(self.receipts.unconfirmed_bytes());
+        backlog >= window && self.gossip_allowance().is_some()
     }
 
     /// Returns `None` if no member can be pinged, as in a cluster of Serf agents.

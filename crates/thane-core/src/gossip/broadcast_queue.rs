@@ -189,7 +189,12 @@ impl BroadcastQueue {
         self.ours.len()
     }
 
-    /// The size of those messages, in bytes. It visits every queued message.
+    /// Removes the messages that originated on this node.
+    pub(crate) fn remove_ours(&mut self) {
+        self.take_oldest(Whose::Ours, usize::MAX, self.ours());
+    }
+
+    /// The size of this node's messages, in bytes. It visits every queued message.
     pub(crate) fn our_bytes(&self) -> u64 {
         let entries = self.entries.iter().flatten();
         let ours = entries.filter(|entry| self.ours.contains(&entry.number));

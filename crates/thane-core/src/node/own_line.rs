@@ -202,6 +202,7 @@ impl Node {
         let text = if is_slow {
             cx.config.abilities = abilities | Capabilities::SLOW_LINE;
             cx.send_window = SendWindow::default();
+            cx.leave_backlog_to_confirmer();
             "this member's line is full, so one other member will send it the updates that all \
              would otherwise gossip"
         } else {

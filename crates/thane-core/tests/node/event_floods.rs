@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use thane_core::{CommandError, Config, Event, Replay};
+use thane_core::{Capabilities, CommandError, Config, Event, Replay};
 
 use crate::net::{Net, Uplink, lan};
 use crate::snapshot_restore::start_with;
@@ -36,6 +36,10 @@ struct Flood {
 
 impl Flood {
     fn new(members: usize) -> Self {
+        Self::with(members, config)
+    }
+
+    fn with(members: usize, config: impl Fn(usize) -> Config) -> Self {
         let mut net = Net::new((0..members).map(config));
         // The second join takes the place of a periodic exchange.
         for at in (1..members).chain(1..members) {
@@ -136,6 +140,20 @@ fn a_sender_settles_at_the_rate_that_its_line_carries() {
         );
         flood.assert_complete();
     }
+}
+
+#[test]
+fn a_serf_agent_confirms_the_events_of_a_sender_on_a_slow_line() {
+    let serf = |at| Config {
+        abilities: Capabilities::NONE,
+        ..config(at)
+    };
+    let mut flood = Flood::with(4, |at| if at == 0 { config(at) } else { serf(at) });
+    flood.net.uplink = Some(Uplink::new(flood.net.addr(0), 32_000));
+    flood.run(ms(10_000));
+    assert!(flood.accepted >= 10 * 5, "{}", flood.accepted);
+    flood.net.run(ms(5_000));
+    flood.assert_complete();
 }
 
 #[test]

@@ -1,16 +1,20 @@
 //! More user events and queries than the gossip rounds can carry.
 
-use thane_core::{CommandError, Config, KeyCommand, QueryParams};
+use thane_core::{Capabilities, CommandError, Config, KeyCommand, QueryParams};
 use thane_wire::gossip::Message;
 use thane_wire::serf::{SerfMessage, UserEvent};
 
 use super::support::{Bench, addr_of, alive, ms, quiet, user};
 
-fn gossiper() -> Bench {
-    let mut bench = Bench::new(Config {
+fn gossiping() -> Config {
+    Config {
         gossip_interval: ms(200),
         ..quiet("a", addr_of(1))
-    });
+    }
+}
+
+fn gossiper() -> Bench {
+    let mut bench = Bench::new(gossiping());
     bench.run(ms(2000));
     bench
 }
@@ -37,7 +41,13 @@ fn fill(bench: &mut Bench, first: usize) -> (usize, std::time::Duration) {
 
 #[test]
 fn excess_user_events_are_deferred_and_the_oldest_are_sent_first() {
-    let mut bench = gossiper();
+    // The peer acknowledges nothing, so the node must not wait for receipts.
+    let config = gossiping();
+    let mut bench = Bench::new(Config {
+        abilities: config.abilities.without(Capabilities::RING_GOSSIP),
+        ..config
+    });
+    bench.run(ms(2000));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.run(ms(2000));
     bench.clear();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use thane::access::{Grant, Kind, OperatorKey, Rules, Scope};
 use thane::testing::{Line, Network};
 use thane::topics::{Delivery, StartAt};
-use thane::{Builder, Coalesce, Node, Profile, Status};
+use thane::{Builder, Coalesce, Event, Node, Profile, Status};
 use thane_test_support::poll_async;
 use tokio::io::{self, AsyncReadExt as _};
 use tokio::time::{Instant, sleep, timeout};
@@ -226,10 +226,10 @@ async fn send_events_and_stop(line: Line, profile: Profile, events: u32) -> u64 
     assert_eq!(sender.finish_user_events(5 * SECOND).await, 0, "{case}");
     sender.shutdown().await;
 
-    sleep(10 * SECOND).await;
+    // Members do not gossip an event that a state exchange has brought, so it can take another one.
     for node in others {
-        let delivered = node.counters().await.user_events_delivered;
-        assert_eq!(delivered, u64::from(events), "{case}");
+        let has_all = async || node.counters().await.user_events_delivered == u64::from(events);
+        time_until(&format!("all have arrived: {case}"), has_all).await;
     }
     net.usage("n3").packets_dropped
 }
@@ -242,6 +242,46 @@ async fn a_member_that_stops_after_a_burst_has_sent_every_event() {
         for (profile, events) in [(Profile::Lan, 20), (Profile::Lan, 100), (Profile::Wan, 100)] {
             send_events_and_stop(line, profile, events).await;
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_queue_loses_none_of_the_first_events_of_a_burst() {
+    for kilobits in [64, 256] {
+        let line = Line::kilobits(kilobits).queue(SECOND / 5);
+        for events in [3, 10, 40] {
+            send_events_and_stop(line, Profile::Lan, events).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_sender_still_gets_the_events_of_others_promptly() {
+    let net = Network::new(1);
+    let nodes = cluster(6, |name| builder(&net, name)).await;
+    let (slow, others) = nodes.split_last().unwrap();
+    net.set_line("n5", SLOWEST);
+    let series = async {
+        for number in 0.. {
+            let event = slow.user_event("own", noise(number, 440), Coalesce::No);
+            event.await.unwrap();
+        }
+    };
+    let receive = async {
+        sleep(20 * SECOND).await;
+        assert!(slow.line_report().await.is_slow);
+        let mut events = slow.events();
+        for sender in others.iter().cycle().take(40) {
+            sender.user_event("other", "", Coalesce::No).await.unwrap();
+            let is_other = |event: &Event| matches!(event, Event::User(it) if &*it.name == "other");
+            let arrives = async { while !is_other(&events.next().await.unwrap()) {} };
+            timeout(3 * SECOND, arrives).await.unwrap();
+            sleep(SECOND).await;
+        }
+    };
+    tokio::select! {
+        () = series => {}
+        () = receive => {}
     }
 }
 
