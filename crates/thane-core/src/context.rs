@@ -5,6 +5,7 @@
 //! decisions and never calls a part. Work for another part is returned to the
 //! [`Node`](crate::Node), which owns them all.
 
+mod confirmers;
 pub(crate) mod coordinates;
 mod evidence;
 #[cfg_attr(

@@ -173,6 +173,10 @@ impl Context {
         let Some(id) = self.tunneled_receiver(to, receiver) else {
             return self.send_datagram(to, receiver, checksum, messages);
         };
+        // A ping that has come through a tunnel requests a receipt, and does not test UDP.
+        if matches!(receiver, Receiver::Sender) {
+            return self.send_tunneled(id, messages);
+        }
         let (probes, others): (Vec<_>, Vec<_>) = messages
             .iter()
             .partition(|message| is_probe(message.as_ref()));

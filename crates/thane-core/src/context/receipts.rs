@@ -2,17 +2,15 @@
 //!
 //! Gossip repairs the loss of single copies. If the sender's own line overflows, however, all copies
 //! of an event are lost together, and no other member can supply it. In a series of events, the sender
-//! therefore also hands each one to a *confirmer*, in a packet with a ping. The ack is the receipt. Events
-//! without one are sent again. The confirmer is a successor on the ring if possible, but a Serf agent
-//! will do.
+//! therefore also hands each one to a [confirmer](super::confirmers), in a packet with a ping. The ack is
+//! the receipt. Events without one are sent again.
 //!
 //! The application must wait while a *window* of events has no receipt. As in TCP, the window grows
 //! with prompt receipts and shrinks with late or missing ones, so the sender settles at the rate that
 //! its line carries.
 //!
 //! A member that has announced a [slow line](super::slow_lines) cannot afford gossip as well. It sends
-//! only the confirmer's copy, at the rate of that line, and the confirmer spreads it. That confirmer is
-//! its predecessor, which would otherwise send each event back, and so crowd out the events of others.
+//! only the confirmer's copy, at the rate of that line, and the confirmer spreads it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,11 +19,10 @@ use std::time::Duration;
 use thane_wire::limits::COMPOUND_PARTS_MAX;
 
 use super::Context;
+use super::confirmers::Choice;
 use super::queues::{bytes_of, parts};
 use super::send_rate::RUSH_GAP;
-use crate::api::member::State;
 use crate::gossip::broadcast_queue::{Message, PART_BYTES};
-use crate::membership::entry::Entry;
 use crate::timers::Timer;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
@@ -51,12 +48,6 @@ const TIMEOUT: Duration = Duration::from_millis(300);
 const FOLLOW_UPS_MAX: usize = 3;
 /// The timeout doubles at most this often, which is enough for the longest supported queue.
 const DOUBLINGS_MAX: u32 = 4;
-/// The number of random members among which a stand-in is sought. It bounds the cost for each event
-/// in a cluster where none is suitable.
-const STAND_IN_SAMPLE: usize = 8;
-/// How long a slow member uses other confirmers after a timeout. It is as long as a stopping agent
-/// waits, so a predecessor that has crashed delays a stop only once.
-const PREDECESSOR_AVOIDED_FOR: Duration = Duration::from_secs(5);
 
 /// The events of this node that have no receipt yet.
 #[derive(Debug)]
@@ -67,12 +58,7 @@ pub(crate) struct Receipts {
     /// The packets that the confirmer has not acknowledged, oldest first.
     in_flight: VecDeque<Packet>,
     window: Window,
-    /// Selects the confirmer among the successors. It moves on after each timeout.
-    turn: usize,
-    /// The confirmer while no successor is suitable. Each timeout replaces it.
-    stand_in: Option<Arc<str>>,
-    /// Until when a slow member leaves out its predecessor, because of a timeout.
-    avoids_predecessor_until: Time,
+    pub(super) choice: Choice,
     /// The fastest receipt from this confirmer.
     fastest: Option<Duration>,
     /// The number of timeouts since the last receipt.
@@ -132,9 +118,7 @@ impl Default for Receipts {
                 confirmed: 0,
                 shrunk_at: Time::ZERO,
             },
-            turn: 0,
-            stand_in: None,
-            avoids_predecessor_until: Time::ZERO,
+            choice: Choice::default(),
             fastest: None,
             timeouts: 0,
             is_behind: false,
@@ -226,9 +210,7 @@ impl Receipts {
         if self.in_flight.front().is_some_and(is_overdue) {
             self.send_again(self.in_flight.len(), now);
             self.timeouts = DOUBLINGS_MAX.min(self.timeouts + 1);
-            self.turn = self.turn.wrapping_add(1);
-            self.stand_in = None;
-            self.avoids_predecessor_until = now + PREDECESSOR_AVOIDED_FOR;
+            self.choice.move_on(now);
             self.fastest = None;
         }
     }
@@ -299,7 +281,7 @@ impl Context {
         if self.receipts.needs_follow_up(self.now, self.receipts_gap()) {
             let seq = self.next_seq();
             let ping = self.encode_receipt_request(seq, confirmer);
-            self.send_to_member(confirmer, self.table[confirmer].reached_at(), &[ping]);
+            self.send_receipt_request(confirmer, ping);
             self.receipts.note_sent(seq, Vec::new(), self.now);
         }
         if self.receipts.unconfirmed() > 0 {
@@ -339,60 +321,32 @@ impl Context {
         }
     }
 
+    /// Sends the ping by the same way as the events. Any other ping avoids tunnels.
+    fn send_receipt_request(&mut self, confirmer: MemberId, ping: Vec<u8>) {
+        if self.needs_tunnel(confirmer) {
+            self.send_tunneled(confirmer, &[ping]);
+        } else {
+            self.send_to_member(confirmer, self.table[confirmer].reached_at(), &[ping]);
+        }
+    }
+
     fn request_receipt(&mut self, confirmer: MemberId) {
         let seq = self.next_seq();
         let ping = self.encode_receipt_request(seq, confirmer);
         let room = self.packet_room().saturating_sub(PART_BYTES + ping.len());
         let (events, has_room_for_ping) = self.receipts.take_packet(room);
         if self.is_own_line_slow() {
-            self.fits_slow_line(confirmer, ping.len() + bytes_of(&events));
+            self.count_own_events(confirmer, ping.len() + bytes_of(&events));
         }
         let to = self.table[confirmer].reached_at();
-        if has_room_for_ping {
+        if has_room_for_ping && !self.needs_tunnel(confirmer) {
             // The ping comes first, so that its ack does not carry these events back.
             self.send_to_member(confirmer, to, &[vec![&ping[..]], parts(&events)].concat());
         } else {
             self.send_to_member(confirmer, to, &parts(&events));
-            self.send_to_member(confirmer, to, &[ping]);
+            self.send_receipt_request(confirmer, ping);
         }
         self.receipts.note_sent(seq, events, self.now);
-    }
-
-    /// Returns the member that confirms events, or `None` if no member can.
-    fn confirmer(&mut self) -> Option<MemberId> {
-        if self.config.gossip_interval.is_zero() || !self.uses_ring() || self.doubts_udp() {
-            return None;
-        }
-        if self.is_own_line_slow()
-            && self.now >= self.receipts.avoids_predecessor_until
-            && let Some(id) = self.predecessor().filter(|id| self.can_confirm(*id))
-        {
-            return Some(id);
-        }
-        let mut candidates = self.successors().to_vec();
-        candidates.retain(|id| self.can_confirm(*id));
-        match self.receipts.turn.checked_rem(candidates.len()) {
-            Some(position) => Some(candidates[position]),
-            None => self.stand_in(),
-        }
-    }
-
-    fn stand_in(&mut self) -> Option<MemberId> {
-        let current = self.receipts.stand_in.as_ref();
-        let current = current.and_then(|name| self.table.find(name));
-        if let Some(id) = current.filter(|id| self.can_confirm(*id)) {
-            return Some(id);
-        }
-        let is_alive = |_, entry: &Entry| entry.state == State::Alive;
-        let sample = self.table.choose(&mut self.rng, STAND_IN_SAMPLE, is_alive);
-        let id = sample.into_iter().find(|id| self.can_confirm(*id))?;
-        self.receipts.stand_in = Some(self.table[id].name.clone());
-        Some(id)
-    }
-
-    fn can_confirm(&self, id: MemberId) -> bool {
-        let is_peer = id != self.own && self.table[id].is_live();
-        is_peer && !self.has_slow_line(id) && !self.needs_tunnel(id) && !self.lacks_keys(id)
     }
 
     fn schedule_receipts(&mut self) {

@@ -32,6 +32,9 @@ const DRAINING_BYTES_PER_SECOND: u32 = 700;
 /// The rate of the core's gossip on a slow line. It allows for about one update in two seconds. Without
 /// a limit, accusations and their refutations would fill the line, and so cause more accusations.
 const GOSSIP_BYTES_PER_SECOND: u32 = 1500;
+/// The rate of user events that only slow members can pass on. It is below the rate of a line that is
+/// draining, so that no member in the chain has to drop any.
+const CHAIN_BYTES_PER_SECOND: u32 = 600;
 /// How far ahead of their rate the packets may be.
 const BURST: Duration = Duration::from_millis(1500);
 /// The round trip that the failure detector allows a slow member. Some routers queue this long.
@@ -106,6 +109,16 @@ impl Context {
     /// must be dropped.
     pub(crate) fn fits_slow_line(&mut self, to: MemberId, bytes: usize) -> bool {
         self.fits_rate(to, bytes, BYTES_PER_SECOND)
+    }
+
+    /// Counts a packet of user events that this slow member hands to its confirmer.
+    pub(super) fn count_own_events(&mut self, confirmer: MemberId, bytes: usize) {
+        let rate = if self.has_slow_line(confirmer) {
+            CHAIN_BYTES_PER_SECOND
+        } else {
+            BYTES_PER_SECOND
+        };
+        self.fits_rate(confirmer, bytes, rate);
     }
 
     fn fits_rate(&mut self, to: MemberId, bytes: usize, bytes_per_second: u32) -> bool {

@@ -1,8 +1,8 @@
 //! Tunnels: TCP connections that carry packets to members that UDP does not reach.
 //!
-//! Probes never use a tunnel, because they are how a node finds out whether UDP works. A tunnel is
-//! one-way, and is replaced after a fixed time, so that a connection that broke silently does not
-//! swallow packets for long.
+//! Probes never use a tunnel, because they are how a node finds out whether UDP works. Only the pings
+//! for [receipts](super::receipts) do, and their acks. A tunnel is one-way, and is replaced after a
+//! fixed time, so that a connection that broke silently does not swallow packets for long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

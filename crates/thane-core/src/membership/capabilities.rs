@@ -72,6 +72,8 @@ impl Capabilities {
     pub(crate) const FETCHES_EVENTS: Self = Self::SPONSORS;
     /// Retains the user events of a burst for members that have stalled. It shares that bit too.
     pub(crate) const RETAINS_EVENTS: Self = Self::SPONSORS;
+    /// Responds through a tunnel to a ping that has come through one. It shares that bit too.
+    pub(crate) const ACKS_IN_TUNNELS: Self = Self::SPONSORS;
     /// Has a line that ordinary gossip would fill. The node sets and withdraws this capability
     /// automatically.
     pub const SLOW_LINE: Self = Self(1 << 15);

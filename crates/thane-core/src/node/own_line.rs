@@ -193,6 +193,10 @@ impl Node {
         } else if line.is_fast && !cx.is_line_delayed() {
             line.slow_until = cx.now;
         }
+        // Without the fixed rate, these events would exceed what any other member can receive.
+        if cx.awaits_slow_confirmer() {
+            line.slow_until = line.slow_until.max(cx.now + OVERFLOWED_FOR);
+        }
         let is_slow = cx.now < line.slow_until;
         if is_slow == cx.is_own_line_slow() || cx.life != LifeState::Alive {
             return;

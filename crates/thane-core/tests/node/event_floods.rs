@@ -166,12 +166,25 @@ fn steady_losses_leave_a_useful_rate() {
 }
 
 #[test]
-fn a_sender_without_udp_does_not_wait_for_acks() {
+fn a_sender_without_udp_reaches_the_full_rate() {
     let mut flood = Flood::new(3);
     flood.net.no_udp.insert(flood.net.addr(0));
     flood.net.run(ms(15_000));
     flood.run(ms(1_000));
     assert!(flood.accepted >= RATE_UP_TO_9, "{}", flood.accepted);
+    flood.assert_complete();
+}
+
+#[test]
+fn a_sender_without_udp_waits_for_receipts_through_its_tunnels() {
+    let mut flood = Flood::new(3);
+    flood.net.no_udp.insert(flood.net.addr(0));
+    flood.net.run(ms(15_000));
+    flood.net.down.extend([1, 2]);
+    flood.run(ms(1_000));
+    assert!(flood.accepted <= BURST / 2, "{}", flood.accepted);
+    flood.net.down.clear();
+    flood.run(ms(2_000));
     flood.assert_complete();
 }
 

@@ -286,6 +286,29 @@ async fn a_slow_sender_still_gets_the_events_of_others_promptly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_long_series_of_events_reaches_all_members_if_every_line_is_slow() {
+    for size in [440, 20] {
+        let net = Network::new(1);
+        let nodes = cluster(5, |name| builder(&net, name).profile(Profile::Wan)).await;
+        for node in &nodes {
+            net.set_line(node.name(), Line::kilobits(64).queue(SECOND));
+        }
+        let began = Instant::now();
+        let mut sent = 0;
+        while began.elapsed() < 200 * SECOND {
+            let event = nodes[4].user_event("series", noise(sent, size), Coalesce::No);
+            event.await.unwrap();
+            sent += 1;
+        }
+        assert!(sent >= 200, "{sent}");
+        for node in &nodes {
+            let has_all = async || node.counters().await.user_events_delivered == u64::from(sent);
+            time_until("all events have arrived", has_all).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn state_exchanges_during_a_long_burst_do_not_fill_the_senders_line() {
     for profile in [Profile::Lan, Profile::Wan] {
         assert_eq!(send_events_and_stop(SLOWEST, profile, 400).await, 0);

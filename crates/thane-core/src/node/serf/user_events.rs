@@ -334,7 +334,7 @@ impl UserEvents {
         }
         let text = || {
             format!(
-                "missed about {missed} user events that other members no longer remember; this \
+                "missed user events (about {missed}) that other members no longer remember; this \
                  node or their sender was down, stalled, cut off or on a line too slow for them"
             )
         };
