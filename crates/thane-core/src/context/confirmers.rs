@@ -6,12 +6,13 @@
 //!    back, and so crowd out the events of others.
 //! 2. A successor on a fast line.
 //! 3. A *stand-in*: any other member on a fast line, which may be a Serf agent.
-//! 4. A successor that only a tunnel reaches, or that is slow like this node.
+//! 4. A successor that only a tunnel reaches, or a slow one if this node or all others are slow.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Context;
+use super::slow_lines::is_slow;
 use crate::api::member::State;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
@@ -66,13 +67,19 @@ impl Context {
         is_sending && self.confirmer().is_some_and(|id| self.has_slow_line(id))
     }
 
-    fn prefers_neighbor(&self) -> bool {
-        self.is_own_line_slow() && self.now >= self.receipts.choice.avoids_neighbor_until
+    fn trusts_neighbor(&self) -> bool {
+        self.now >= self.receipts.choice.avoids_neighbor_until
+    }
+
+    fn has_fast_peer(&self) -> bool {
+        let mut peers = self.table.iter().filter(|(id, _)| *id != self.own);
+        peers.any(|(_, entry)| entry.is_live() && !is_slow(entry))
     }
 
     fn confirming_predecessor(&mut self) -> Option<MemberId> {
         let predecessor = self.predecessor()?;
-        (self.prefers_neighbor() && self.confirms_well(predecessor)).then_some(predecessor)
+        let is_preferred = self.is_own_line_slow() && self.trusts_neighbor();
+        (is_preferred && self.confirms_well(predecessor)).then_some(predecessor)
     }
 
     fn confirming_successor(&mut self) -> Option<MemberId> {
@@ -97,10 +104,13 @@ impl Context {
     fn confirmer_of_last_resort(&mut self) -> Option<MemberId> {
         let mut candidates = self.successors().to_vec();
         candidates.retain(|id| self.can_confirm(*id));
-        // A member on a fast line does not slow down for others.
-        candidates.retain(|id| self.is_own_line_slow() || !self.has_slow_line(*id));
+        // A fast member slows down for others only if its events would otherwise reach no member.
+        if !self.is_own_line_slow() && self.has_fast_peer() {
+            candidates.retain(|id| !self.has_slow_line(*id));
+        }
         // Slow members pass a series only to their first successor, so the chain must begin there.
-        if self.prefers_neighbor() {
+        let is_chain = candidates.first().is_some_and(|id| self.is_path_slow(*id));
+        if is_chain && self.trusts_neighbor() {
             candidates.truncate(1);
         }
         self.receipts.choice.among(&candidates)

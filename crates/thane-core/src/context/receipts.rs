@@ -237,7 +237,11 @@ impl Receipts {
 impl Context {
     /// Whether the next event of this node is left to the confirmer, instead of being gossiped.
     pub(super) fn leaves_event_to_confirmer(&mut self) -> bool {
-        self.is_own_line_slow() && self.confirmer().is_some()
+        if self.is_own_line_slow() {
+            return self.confirmer().is_some();
+        }
+        // Gossip would use up the rate at which a slow confirmer receives the series.
+        self.receipts.is_behind && self.confirmer().is_some_and(|id| self.has_slow_line(id))
     }
 
     /// Stops gossiping this node's events, because its line has turned slow. Those that the line may
@@ -260,6 +264,10 @@ impl Context {
     pub(super) fn require_receipt(&mut self, event: Arc<Message>) {
         let is_in_series = self.now < self.receipts.series_until || self.receipts.is_scheduled;
         self.receipts.series_until = self.now + SERIES_GAP;
+        // Tunnels queue whatever they are given, so nothing else limits the start of a series.
+        if !is_in_series && self.doubts_udp() {
+            self.receipts.window.size = WINDOW_MIN;
+        }
         let is_at_risk = is_in_series || self.is_line_delayed() || self.holds_user_messages();
         if is_at_risk && self.confirmer().is_some() {
             self.send_to_confirmer(event);
@@ -274,7 +282,7 @@ impl Context {
         let Some(confirmer) = self.confirmer() else {
             return self.gossip_unconfirmed();
         };
-        while self.may_request_receipt() {
+        while self.may_request_receipt(confirmer) {
             self.request_receipt(confirmer);
         }
         self.receipts.is_behind = !self.receipts.unsent.is_empty();
@@ -303,13 +311,13 @@ impl Context {
         }
     }
 
-    fn may_request_receipt(&mut self) -> bool {
+    fn may_request_receipt(&mut self, confirmer: MemberId) -> bool {
         let receipts = &self.receipts;
         let has_room = receipts.events_in_flight() < receipts.window.size;
         let is_possible = has_room && !receipts.unsent.is_empty() && self.held.is_none();
         // The backlog would take too long at the fixed rate, and one packet at a time fills no line.
         let is_exempt = receipts.backlog > 0 && receipts.in_flight.is_empty();
-        let must_wait = self.is_own_rate_used_up() && !is_exempt;
+        let must_wait = self.is_rate_used_up_to(confirmer) && !is_exempt;
         is_possible && !must_wait && self.gossip_allowance() != Some(0)
     }
 
@@ -335,7 +343,7 @@ impl Context {
         let ping = self.encode_receipt_request(seq, confirmer);
         let room = self.packet_room().saturating_sub(PART_BYTES + ping.len());
         let (events, has_room_for_ping) = self.receipts.take_packet(room);
-        if self.is_own_line_slow() {
+        if self.is_path_slow(confirmer) {
             self.count_own_events(confirmer, ping.len() + bytes_of(&events));
         }
         let to = self.table[confirmer].reached_at();

@@ -111,7 +111,7 @@ impl Context {
         self.fits_rate(to, bytes, BYTES_PER_SECOND)
     }
 
-    /// Counts a packet of user events that this slow member hands to its confirmer.
+    /// Counts a packet of user events for a confirmer, against the rate of whichever line is slow.
     pub(super) fn count_own_events(&mut self, confirmer: MemberId, bytes: usize) {
         let rate = if self.has_slow_line(confirmer) {
             CHAIN_BYTES_PER_SECOND
@@ -169,8 +169,20 @@ impl Context {
 
     /// Whether this node's line is slow, and has used up the rate of [`Context::fits_slow_line`].
     pub(crate) fn is_own_rate_used_up(&self) -> bool {
-        let busy_until = self.slow_lines.busy_until.get(&self.own);
-        self.is_own_line_slow() && busy_until.is_some_and(|until| until.since(self.now) >= BURST)
+        self.is_own_line_slow() && self.is_rate_used_up(self.own)
+    }
+
+    /// Whether the line to this member is slow at either end, and has used up its rate.
+    pub(super) fn is_rate_used_up_to(&self, to: MemberId) -> bool {
+        if self.is_own_line_slow() {
+            return self.is_rate_used_up(self.own);
+        }
+        self.has_slow_line(to) && self.is_rate_used_up(to)
+    }
+
+    fn is_rate_used_up(&self, line: MemberId) -> bool {
+        let busy_until = self.slow_lines.busy_until.get(&line);
+        busy_until.is_some_and(|until| until.since(self.now) >= BURST)
     }
 
     /// Sends a packet of gossip to members, as far as slow lines allow. `first` is this node's first

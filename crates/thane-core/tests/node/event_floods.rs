@@ -170,8 +170,12 @@ fn a_sender_without_udp_reaches_the_full_rate() {
     let mut flood = Flood::new(3);
     flood.net.no_udp.insert(flood.net.addr(0));
     flood.net.run(ms(15_000));
+    // The window starts small.
     flood.run(ms(1_000));
-    assert!(flood.accepted >= RATE_UP_TO_9, "{}", flood.accepted);
+    let before = flood.accepted;
+    flood.run(ms(1_000));
+    let accepted = flood.accepted - before;
+    assert!(accepted >= RATE_UP_TO_9 * 9 / 10, "{accepted}");
     flood.assert_complete();
 }
 
@@ -182,7 +186,7 @@ fn a_sender_without_udp_waits_for_receipts_through_its_tunnels() {
     flood.net.run(ms(15_000));
     flood.net.down.extend([1, 2]);
     flood.run(ms(1_000));
-    assert!(flood.accepted <= BURST / 2, "{}", flood.accepted);
+    assert!(flood.accepted <= 3, "{}", flood.accepted);
     flood.net.down.clear();
     flood.run(ms(2_000));
     flood.assert_complete();

@@ -309,6 +309,27 @@ async fn a_long_series_of_events_reaches_all_members_if_every_line_is_slow() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_fast_sender_waits_if_all_other_members_are_slow() {
+    let net = Network::new(1);
+    let nodes = cluster(4, |name| builder(&net, name).profile(Profile::Wan)).await;
+    let (sender, others) = nodes.split_first().unwrap();
+    for node in others {
+        net.set_line(node.name(), SLOWEST);
+    }
+    let began = Instant::now();
+    let mut sent = 0;
+    while began.elapsed() < 120 * SECOND {
+        let event = sender.user_event("series", noise(sent, 440), Coalesce::No);
+        sent += u32::from(event.await.is_ok());
+    }
+    assert!((120..512).contains(&sent), "{sent}");
+    for node in others {
+        let has_all = async || node.counters().await.user_events_delivered == u64::from(sent);
+        time_until(&format!("all {sent} events have arrived"), has_all).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn state_exchanges_during_a_long_burst_do_not_fill_the_senders_line() {
     for profile in [Profile::Lan, Profile::Wan] {
         assert_eq!(send_events_and_stop(SLOWEST, profile, 400).await, 0);
