@@ -557,7 +557,9 @@ fn the_cluster_survives_a_bandwidth_limit() {
     });
     for number in 0..40_u8 {
         let payload = Bytes::from(vec![number; 400]);
-        world.command(hosts[2], |node, now| {
+        // Each member stays below the backlog at which a sender must wait.
+        let sender = hosts[usize::from(number) % hosts.len()];
+        world.command(sender, |node, now| {
             node.user_event(now, "deploy", &payload, false).unwrap()
         });
     }
