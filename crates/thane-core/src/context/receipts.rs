@@ -1,9 +1,9 @@
-//! Receipts: proof that a series of this node's user events has reached another member.
+//! Receipts: proof that this node's user events have reached another member.
 //!
-//! Gossip repairs the loss of single copies. If the sender's own line overflows, however, all copies
-//! of an event are lost together, and no other member can supply it. In a series of events, the sender
-//! therefore also hands each one to a [confirmer](super::confirmers), in a packet with a ping. The ack is
-//! the receipt. Events without one are sent again.
+//! Gossip repairs the loss of single copies. If the sender's own line overflows or blocks UDP, however,
+//! all copies of an event are lost together, and no other member can supply it. The sender therefore also
+//! hands each event to a [confirmer](super::confirmers), in a packet with a ping. The ack is the receipt.
+//! Events without one are sent again.
 //!
 //! The application must wait while a *window* of events has no receipt. As in TCP, the window grows
 //! with prompt receipts and shrinks with late or missing ones, so the sender settles at the rate that
@@ -27,8 +27,8 @@ use crate::timers::Timer;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
-/// An event needs no receipt after this much silence, so occasional events cost no extra packets. The
-/// copies of the previous event have passed even a line of 64 kbit/s by then.
+/// An event starts a new series after this much silence. The copies of the previous event have passed
+/// even a line of 64 kbit/s by then.
 const SERIES_GAP: Duration = Duration::from_secs(1);
 /// The first window, in events. It sustains the highest rate if receipts take up to two rushes.
 const WINDOW_AT_START: usize = 64;
@@ -260,7 +260,7 @@ impl Context {
         self.schedule_receipts();
     }
 
-    /// Requires a receipt for an event of this node, unless it finds the line idle.
+    /// Requires a receipt for an event that this node also gossips.
     pub(super) fn require_receipt(&mut self, event: Arc<Message>) {
         let is_in_series = self.now < self.receipts.series_until || self.receipts.is_scheduled;
         self.receipts.series_until = self.now + SERIES_GAP;
@@ -268,8 +268,7 @@ impl Context {
         if !is_in_series && self.doubts_udp() {
             self.receipts.window.size = WINDOW_MIN;
         }
-        let is_at_risk = is_in_series || self.is_line_delayed() || self.holds_user_messages();
-        if is_at_risk && self.confirmer().is_some() {
+        if self.confirmer().is_some() {
             self.send_to_confirmer(event);
         }
     }
@@ -346,6 +345,7 @@ impl Context {
         if self.is_path_slow(confirmer) {
             self.count_own_events(confirmer, ping.len() + bytes_of(&events));
         }
+        self.measure_sent(&events);
         let to = self.table[confirmer].reached_at();
         if has_room_for_ping && !self.needs_tunnel(confirmer) {
             // The ping comes first, so that its ack does not carry these events back.

@@ -11,6 +11,7 @@ use thane_wire::serf::{SerfMessage, UserEvent};
 
 use super::support::{
     Bench, VERSIONS, addr_of, alive, alive_with, dead, ms, ping, quiet, suspect, text, user,
+    without_receipts,
 };
 
 /// Node `a` that gossips every 100 ms to three members and does nothing else.
@@ -86,7 +87,7 @@ fn dead_members_receive_gossip_for_a_while_and_left_members_never_do() {
 fn updates_are_sent_in_waves_within_the_retransmit_limit() {
     let mut bench = Bench::new(Config {
         gossip_interval: ms(200),
-        ..gossiper()
+        ..without_receipts(gossiper())
     });
     for n in 2..30 {
         bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
@@ -215,7 +216,7 @@ fn each_round_goes_to_as_many_members_as_configured_and_each_message_out_as_ofte
     };
     let mut bench = Bench::new(Config {
         detector,
-        ..gossiper()
+        ..without_receipts(gossiper())
     });
     for n in 2..10 {
         bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));

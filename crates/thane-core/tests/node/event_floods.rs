@@ -193,6 +193,24 @@ fn a_sender_without_udp_waits_for_receipts_through_its_tunnels() {
 }
 
 #[test]
+fn a_single_event_counts_as_being_sent_until_it_gets_past_newly_blocked_udp() {
+    let mut flood = Flood::new(3);
+    flood.net.no_udp.insert(flood.net.addr(0));
+    let sender = &mut flood.net.nodes[0].node;
+    let sent = sender.user_event(flood.net.now, "single", &PAYLOAD, false);
+    sent.unwrap();
+    flood.accepted = 1;
+
+    let deadline = flood.net.now + ms(30_000);
+    while flood.net.nodes[0].node.user_events_being_sent() > 0 {
+        assert!(flood.net.now < deadline, "the event is never confirmed");
+        flood.net.run(ms(10));
+    }
+    flood.net.down.extend([0]);
+    flood.assert_complete();
+}
+
+#[test]
 fn a_sender_can_stop_once_no_event_is_being_sent() {
     let mut flood = Flood::new(4);
     flood.run(ms(500));

@@ -14,7 +14,7 @@ use thane_wire::stream::{self, Role, StreamDecoder, StreamMessage};
 use super::net::{Net, lan};
 use super::support::{
     Bench, VERSIONS, addr_of, alive, alive_with, dead, encode, encode_record, ms, ping, quiet,
-    suspect, user,
+    suspect, user, without_receipts,
 };
 
 fn event(name: &str, ltime: u64) -> Vec<u8> {
@@ -253,7 +253,7 @@ fn all_eligible_members_are_chosen_if_there_are_few() {
             detector,
             ..quiet("a", addr_of(1))
         };
-        let mut bench = Bench::seeded(config, seed);
+        let mut bench = Bench::seeded(without_receipts(config), seed);
         for n in 2..=8 {
             bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
         }

@@ -1,10 +1,10 @@
 //! More user events and queries than the gossip rounds can carry.
 
-use thane_core::{Capabilities, CommandError, Config, KeyCommand, QueryParams};
+use thane_core::{CommandError, Config, KeyCommand, QueryParams};
 use thane_wire::gossip::Message;
 use thane_wire::serf::{SerfMessage, UserEvent};
 
-use super::support::{Bench, addr_of, alive, ms, quiet, user};
+use super::support::{Bench, addr_of, alive, ms, quiet, user, without_receipts};
 
 fn gossiping() -> Config {
     Config {
@@ -41,12 +41,7 @@ fn fill(bench: &mut Bench, first: usize) -> (usize, std::time::Duration) {
 
 #[test]
 fn excess_user_events_are_deferred_and_the_oldest_are_sent_first() {
-    // The peer acknowledges nothing, so the node must not wait for receipts.
-    let config = gossiping();
-    let mut bench = Bench::new(Config {
-        abilities: config.abilities.without(Capabilities::RING_GOSSIP),
-        ..config
-    });
+    let mut bench = Bench::new(without_receipts(gossiping()));
     bench.run(ms(2000));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.run(ms(2000));

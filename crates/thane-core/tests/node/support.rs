@@ -8,8 +8,8 @@ use bytes::Bytes;
 use serde_json::Value;
 use thane_core::layer::Layer;
 use thane_core::{
-    Config, Event, Node, Notice, OpId, Outcome, Output, QueryId, QueryReply, Seed, StopReason,
-    StreamId, Time,
+    Capabilities, Config, Event, Node, Notice, OpId, Outcome, Output, QueryId, QueryReply, Seed,
+    StopReason, StreamId, Time,
 };
 use thane_wire::gossip::{
     Ack, Alive, Dead, Message, NodeState, NodeStateKind, Ping, Suspect, ip_bytes,
@@ -463,4 +463,12 @@ pub(crate) fn short(event: &Event) -> String {
         other => panic!("unexpected event: {other:?}"),
     };
     format!("{word}:{}", change.member.name)
+}
+
+/// Turns off receipts for user events, because a scripted peer acknowledges nothing.
+pub(crate) fn without_receipts(config: Config) -> Config {
+    Config {
+        abilities: config.abilities.without(Capabilities::RING_GOSSIP),
+        ..config
+    }
 }
