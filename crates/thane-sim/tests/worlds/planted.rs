@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{
-    Capabilities, Config, Event, Key, Node, Output, QueryReply, Replay, Seed, State, Status,
-    StopReason, Tags, Time,
+    Config, Event, Key, Node, Output, QueryReply, Replay, Seed, State, Status, StopReason, Tags,
+    Time,
 };
 use thane_sim::check::Watch;
 use thane_sim::{
@@ -17,7 +17,7 @@ use thane_sim::{
 };
 use thane_wire::gossip::{Alive, Dead, encode_user};
 use thane_wire::packet::{Checksum, Codec, CodecConfig};
-use thane_wire::serf::{KeyRequest, QUERY_FLAG_NO_BROADCAST, Query, SerfMessage};
+use thane_wire::serf::{KeyRequest, QUERY_FLAG_NO_BROADCAST, Query, SerfMessage, UserEvent};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The host whose processes get the bug.
@@ -242,6 +242,14 @@ fn forge(node: &mut Node, now: Time, from: usize, message: &[u8]) {
     node.handle_packet(now, addr(from), packet.into());
 }
 
+fn forge_serf(node: &mut Node, now: Time, from: usize, message: &SerfMessage<'_>) {
+    let mut encoded = Vec::new();
+    let mut framed = Vec::new();
+    message.encode(&mut encoded);
+    encode_user(&encoded, &mut framed);
+    forge(node, now, from, &framed);
+}
+
 #[test]
 fn a_departed_member_revived_by_stale_gossip_is_caught() {
     let rule = broken_by(&Meddles(
@@ -418,18 +426,14 @@ fn a_key_that_stays_in_one_ring_is_found() {
                 name: "_serf_install-key",
                 payload: Some(&payload),
             };
-            let mut message = Vec::new();
-            let mut framed = Vec::new();
-            SerfMessage::Query(query).encode(&mut message);
-            encode_user(&message, &mut framed);
-            forge(node, now, 0, &framed);
+            forge_serf(node, now, 0, &SerfMessage::Query(query));
         },
         0,
     ));
     assert!(text.starts_with("keys: n1 holds"), "{text}");
 }
 
-/// A node floods its own queue, which has no limit.
+/// A node relays a flood through a queue that has no limit. Its own events would be throttled.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_queue_that_grows_without_limit_is_found() {
@@ -439,9 +443,7 @@ fn a_queue_that_grows_without_limit_is_found() {
         fn meddles(&mut self, now: Time, _: ProcessId, node: &mut Node) {
             // Do this immediately, before it knows any peers.
             if node.config().max_queue_depth == 4096 {
-                // An event buffer this large disables rate limiting, and receipts need the ring.
                 let config = Config {
-                    abilities: node.config().abilities.without(Capabilities::RING_GOSSIP),
                     max_queue_depth: 1 << 20,
                     event_buffer_size: 1 << 20,
                     ..node.config().clone()
@@ -449,9 +451,14 @@ fn a_queue_that_grows_without_limit_is_found() {
                 *node = Node::new(config, Seed([9; 32]), now).unwrap();
             }
             if now > at(15) {
-                for number in 0..9000 {
-                    node.user_event(now, &format!("flood-{number}"), b"", false)
-                        .unwrap();
+                for ltime in 1..=9000 {
+                    let event = UserEvent {
+                        ltime,
+                        name: "flood",
+                        payload: None,
+                        coalesce: false,
+                    };
+                    forge_serf(node, now, 0, &SerfMessage::UserEvent(event));
                 }
             }
         }
