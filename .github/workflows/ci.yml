@@ -26,9 +26,9 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.90
+      - run: rustup toolchain install 1.100
       - run: cargo xtask platforms rust-version
-      - run: cargo +1.90 xtask test
+      - run: cargo +1.100 xtask test
 
   cross:
     runs-on: ubuntu-24.04

@@ -44,7 +44,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<Outcome> {
 }
 
 pub(crate) fn check() -> Result<()> {
-    let checker = tools::from_crates_io("cargo-semver-checks", "^0.51")?;
+    let checker = tools::from_crates_io("cargo-semver-checks", "^0.52")?;
     let released = describe_release()?;
     let current = describe(&root(), "api/current")?;
 

@@ -29,6 +29,10 @@ impl Toolchain {
 
     /// The toolchain that `rust-version` names.
     pub(crate) fn oldest() -> Result<Self> {
+        let active = output_of(Command::new("rustc").arg("--version"))?;
+        if active.starts_with(&format!("rustc {OLDEST}.")) {
+            return Ok(Self::ACTIVE);
+        }
         match output_of(Command::new("rustup").args(["run", OLDEST, "rustc", "--print=sysroot"])) {
             Ok(sysroot) => Ok(Self {
                 bin: Some(Path::new(sysroot.trim()).join("bin")),

@@ -175,8 +175,7 @@ fn kubernetes(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
     let field = if is_on_host { "hostIP" } else { "podIP" };
     let fields = arguments
         .optional("field_selector")
-        .map(|fields| format!(",{fields}"))
-        .unwrap_or_default();
+        .map_or_default(|fields| format!(",{fields}"));
     Ok(CommandLine::new("kubectl get pods")
         .option(
             "--namespace",

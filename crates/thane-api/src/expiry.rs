@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use thane::access::{Snapshot, Token};
 use thane_term::format::span;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 /// Maximum time before the expiry at which warnings begin.
 const NOTICE_MAX: Duration = DAY.saturating_mul(14);
 /// Tokens with a shorter TTL are meant to expire.

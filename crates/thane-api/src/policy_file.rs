@@ -30,10 +30,7 @@ pub struct PolicyFile {
 /// Every problem, each starting with its position.
 pub fn parse(shown: &str, text: &str) -> Result<PolicyFile, Vec<String>> {
     let tree = document::parse(text, Format::Hcl).map_err(|error| {
-        let remedy = error
-            .remedy
-            .map(|remedy| format!(": {remedy}"))
-            .unwrap_or_default();
+        let remedy = error.remedy.map_or_default(|remedy| format!(": {remedy}"));
         vec![format!(
             "{}: {error}{remedy}",
             place(shown, text, error.at.unwrap_or(text.len()))

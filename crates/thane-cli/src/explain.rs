@@ -328,7 +328,9 @@ pub(super) fn clock_text(at_ns: i64, now_ns: i64, zone: &TimeZone) -> String {
     } else {
         "%H:%M:%S"
     };
-    at.to_zoned(zone.clone()).strftime(form).to_string()
+    at.to_zoned_datetime(zone.clone())
+        .strftime(form)
+        .to_string()
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
 /// Parses a duration in Go's syntax, which has no days, or a whole number of days.
 fn parse_since(text: &str) -> Option<Duration> {
     match text.strip_suffix('d') {
-        Some(days) => Duration::from_secs(24 * 3600).checked_mul(days.parse().ok()?),
+        Some(days) => Duration::from_hours(24).checked_mul(days.parse().ok()?),
         None => parse_duration(text).ok()?.to_std(),
     }
 }

@@ -151,8 +151,7 @@ fn get(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let Some(entry) = &found else {
         let hint = keys
             .hint(key, true)
-            .map(|hint| format!("\n{hint}"))
-            .unwrap_or_default();
+            .map_or_default(|hint| format!("\n{hint}"));
         return Err(Failure::Aside(format!("There is no key '{key}'.{hint}")));
     };
     if format == Format::Json {

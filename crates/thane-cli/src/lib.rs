@@ -401,9 +401,7 @@ pub fn no_such_command(name: &str, word: &str, commands: &[Command]) -> String {
         return format!("Unknown command '{name}', which is Consul's. {advice}\n");
     }
     let meant = nearest(word, commands.iter().map(Command::name));
-    let meant = meant
-        .map(|near| format!("; did you mean '{near}'?"))
-        .unwrap_or_default();
+    let meant = meant.map_or_default(|near| format!("; did you mean '{near}'?"));
     format!("Unknown command '{}'{meant}\n", for_terminal(name))
 }
 

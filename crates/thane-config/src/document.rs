@@ -82,10 +82,7 @@ impl SyntaxError {
     /// Formats the error with its position in the file named `shown`. Quotes the line unless it may
     /// contain a secret.
     pub fn in_file(&self, shown: &str, text: &str) -> String {
-        let remedy = self
-            .remedy
-            .map(|remedy| format!(": {remedy}"))
-            .unwrap_or_default();
+        let remedy = self.remedy.map_or_default(|remedy| format!(": {remedy}"));
         match self.at {
             None => format!("Error decoding '{shown}': {}", self.message),
             Some(at) => format!(

@@ -234,7 +234,7 @@ mod tests {
     fn unsigned_durations_need_a_unit_and_may_be_very_long() {
         assert_eq!(
             parse_unsigned("3000000h"),
-            Ok(Duration::from_secs(3_000_000 * 3600))
+            Ok(Duration::from_hours(3_000_000))
         );
         assert_eq!(
             parse_unsigned("18446744073709551615s999999999ns"),

@@ -225,8 +225,8 @@ impl Config {
             leave_propagate_delay: Duration::from_secs(1),
             reap_interval: Duration::from_secs(15),
             reconnect_interval: Duration::from_secs(30),
-            reconnect_timeout: Duration::from_secs(24 * 3600),
-            tombstone_timeout: Duration::from_secs(24 * 3600),
+            reconnect_timeout: Duration::from_hours(24),
+            tombstone_timeout: Duration::from_hours(24),
             flap_timeout: Duration::from_secs(60),
             recent_intent_timeout: Duration::from_secs(300),
             event_buffer_size: 512,
@@ -506,8 +506,7 @@ impl Config {
     pub(crate) fn encode_meta(&self, own: &Tags) -> Vec<u8> {
         if self.protocol < 3 {
             own.get("role")
-                .map(|role| role.clone().into_bytes())
-                .unwrap_or_default()
+                .map_or_default(|role| role.clone().into_bytes())
         } else {
             let mut announced = announced_tags(own, &self.networks);
             if let Some(cell) = &self.cell {

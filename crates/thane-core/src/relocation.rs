@@ -104,8 +104,7 @@ impl Plan {
                     &summaries,
                     &topics::persisted_members(&topic_rows),
                 )
-                .map(Self::moving)
-                .unwrap_or_default()
+                .map_or_default(Self::moving)
             }
             (None, None) => match voters {
                 Some(voters) => Self::dividing(&config.name, voters, &rows(topics::NUMBER)?),

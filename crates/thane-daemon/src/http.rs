@@ -132,8 +132,7 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         topic_stream_seats: topic_stream::Seats::default(),
         topic_streams: backend
             .metrics()
-            .map(metrics::Metrics::topic_streams)
-            .unwrap_or_default(),
+            .map_or_default(metrics::Metrics::topic_streams),
     };
     let routes = declared()
         .router(&context)

@@ -238,7 +238,7 @@ impl Log {
 
     /// Logs a line with the current time.
     pub(crate) fn write(&self, level: LogLevel, component: &str, text: &str) {
-        let now = Timestamp::now().to_zoned(self.shared.time_zone.clone());
+        let now = Timestamp::now().to_zoned_datetime(self.shared.time_zone.clone());
         let line = Line {
             time: now.timestamp(),
             level,
@@ -308,7 +308,7 @@ impl Log {
 
 /// Names, tags and errors come from other members, so escape anything that could forge a log entry,
 /// move the cursor or hide text.
-fn format_line(now: &jiff::Zoned, level: LogLevel, component: &str, text: &str) -> String {
+fn format_line(now: &jiff::ZonedDateTime, level: LogLevel, component: &str, text: &str) -> String {
     let time = now.strftime("%Y/%m/%d %H:%M:%S");
     let text = text.trim_end_matches('\n');
     // Serf's agent logs join errors and handler output on multiple lines, so we keep that format.

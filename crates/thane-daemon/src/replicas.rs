@@ -183,5 +183,5 @@ impl StoreReplica {
 /// The names of the voters, or an empty list if they are unknown.
 pub(crate) async fn voter_names(node: &Node) -> Vec<String> {
     let card = node.authority().await.ok().flatten();
-    card.map(|card| card.voters).unwrap_or_default()
+    card.map_or_default(|card| card.voters)
 }

@@ -128,7 +128,7 @@ impl Recursors {
             {
                 answer = ask(&servers, &question, Transport::Tcp, usize::from(u16::MAX)).await;
             }
-            ips.extend(answer.map(|answer| read(&answer)).unwrap_or_default());
+            ips.extend(answer.map_or_default(|answer| read(&answer)));
         }
         ips
     }

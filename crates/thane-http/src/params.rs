@@ -115,8 +115,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
             params
                 .iter()
                 .last()
-                .map(|(_, value)| value.to_owned())
-                .unwrap_or_default(),
+                .map_or_default(|(_, value)| value.to_owned()),
         ))
     }
 }

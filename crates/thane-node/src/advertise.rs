@@ -376,6 +376,7 @@ pub(crate) mod tests {
             index: None,
             oper_status: if_addrs::IfOperStatus::Up,
             is_p2p: false,
+            mac_addr: None,
         }
     }
 

@@ -6,11 +6,10 @@ use tokio::task::JoinHandle;
 
 /// Whether this thread runs a test network, whose virtual time does not wait for other threads.
 pub fn is_simulated() -> bool {
-    #[cfg(feature = "testing")]
-    if crate::testing::thread::has_network() {
-        return true;
+    cfg_select! {
+        feature = "testing" => crate::testing::thread::has_network(),
+        _ => false,
     }
-    false
 }
 
 /// Like [`tokio::task::spawn_blocking`], but uses an ordinary task on a test network.

@@ -29,11 +29,10 @@ pub struct Host {
 impl Host {
     /// Whether the machine is on a test network, where waiting in real time would stall every node.
     pub fn is_simulated(&self) -> bool {
-        #[cfg(feature = "testing")]
-        if self.machine.is_some() {
-            return true;
+        cfg_select! {
+            feature = "testing" => self.machine.is_some(),
+            _ => false,
         }
-        false
     }
 
     /// The wall clock, in milliseconds since 1970.

@@ -297,7 +297,7 @@ impl Services {
         } in writes
         {
             let mut outputs = BTreeSet::new();
-            for check in record.as_mut().map(Record::checks_mut).unwrap_or_default() {
+            for check in record.as_mut().map_or_default(Record::checks_mut) {
                 if check.output.len() > OUTPUT_BYTES_MAX {
                     let id = RecordId {
                         check: check.id.clone(),

@@ -99,7 +99,7 @@ use crate::sync::lock;
 use crate::system;
 
 /// The wall clock when a network is created, since 1970: the start of 2025.
-const EPOCH: Duration = Duration::from_secs(1_735_689_600);
+const EPOCH: Duration = Duration::from_hours(20_089 * 24);
 /// The first machine's address. A node does not look for loopback addresses on the real machine's
 /// interfaces.
 const FIRST_IP: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);

@@ -484,8 +484,7 @@ impl Disk {
     pub(crate) fn busy_for(&self) -> Duration {
         lock(&self.times)
             .since
-            .map(|since| since.elapsed())
-            .unwrap_or_default()
+            .map_or_default(|since| since.elapsed())
     }
 
     /// Returns the [`space`] of this disk's directory.

@@ -261,8 +261,7 @@ impl Aging {
         let counters = self
             .world
             .node(guest)
-            .map(thane_core::Node::counters)
-            .unwrap_or_default();
+            .map_or_default(thane_core::Node::counters);
         self.work(guest)?;
         Ok(counters.stream_bytes_received + counters.packet_bytes_received)
     }

@@ -18,7 +18,7 @@ use crate::rng::SimRng;
 use crate::world::{Crash, HostId, World};
 
 /// Maximum duration of a generated partition.
-const LONGEST: Duration = Duration::from_secs(72 * 3600);
+const LONGEST: Duration = Duration::from_hours(72);
 /// Maximum size of a generated cluster.
 const LARGEST: usize = 500;
 /// How often the cluster's state is checked.

@@ -59,18 +59,14 @@ impl<O: Observer> World<O> {
     /// The messages that this host's layers have delivered to the application since the last call.
     pub fn take_told(&mut self, host: HostId) -> Vec<Bytes> {
         let layers = self.hosts[host].layers.as_mut();
-        layers
-            .map(|layers| std::mem::take(&mut layers.notifications))
-            .unwrap_or_default()
+        layers.map_or_default(|layers| std::mem::take(&mut layers.notifications))
     }
 }
 
 impl Engine<'_> {
     pub(crate) fn make_layers(&self, host: HostId) -> Vec<Box<dyn Layer>> {
         let layers = self.hosts[host].layers.as_ref();
-        layers
-            .map(|layers| (layers.make)(&layers.persisted))
-            .unwrap_or_default()
+        layers.map_or_default(|layers| (layers.make)(&layers.persisted))
     }
 
     /// Handles a layer's request to its application.

@@ -84,8 +84,11 @@ mod tests {
             for month in 0..24 {
                 let time: Timestamp =
                     Timestamp::from_second(1_780_000_000 + month * 2_600_000).unwrap();
-                let shown =
-                    |zone: TimeZone| time.to_zoned(zone).strftime("%F %T %z %Z").to_string();
+                let shown = |zone: TimeZone| {
+                    time.to_zoned_datetime(zone)
+                        .strftime("%F %T %z %Z")
+                        .to_string()
+                };
                 assert_eq!(shown(zone()), shown(TimeZone::system()), "{case}");
             }
             return;

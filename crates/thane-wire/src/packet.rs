@@ -366,8 +366,8 @@ impl Opener {
             .get(2..2 + 2 * count)
             .ok_or(PacketError::CompoundTruncated(count))?;
         let mut at = 2 + lengths.len();
-        for (index, length) in lengths.chunks_exact(2).enumerate() {
-            let end = at + usize::from(u16::from_be_bytes([length[0], length[1]]));
+        for (index, length) in lengths.as_chunks::<2>().0.iter().enumerate() {
+            let end = at + usize::from(u16::from_be_bytes(*length));
             if end > compound.len() || self.parts == 0 {
                 return Err(PacketError::CompoundTruncated(count - index));
             }

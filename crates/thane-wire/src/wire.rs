@@ -311,7 +311,7 @@ impl Wire for Vec<u8> {
     }
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
-        Ok(r.bytes_cow(field)?.map(Self::from).unwrap_or_default())
+        Ok(r.bytes_cow(field)?.map_or_default(Self::from))
     }
 }
 

@@ -84,7 +84,7 @@ fn soak(program: &Path, duration: Duration, visitors: u32) -> Result<Outcome> {
         });
         let sample = tally.request("sample", || figures::sample(&site, &agents, round, IDLE));
         let minutes = started.elapsed().as_secs_f64() / 60.0;
-        let headline = sample.as_ref().map(figures::headline).unwrap_or_default();
+        let headline = sample.as_ref().map_or_default(figures::headline);
         println!("{minutes:5.1} min: {}; {headline}", tally.progress());
         figures.add(minutes, sample.unwrap_or_default());
         for agent in &mut agents {

@@ -13,11 +13,11 @@ use thane::{sync::lock, testing::Network};
 use tokio::{runtime, task::LocalSet};
 
 /// The wall clock of a new test network, since 1970.
-const EPOCH: Duration = Duration::from_secs(1_735_689_600);
+const EPOCH: Duration = Duration::from_hours(20_089 * 24);
 /// The agent's futures are large in a debug build.
 const STACK_BYTES: usize = 64 << 20;
 /// Maximum real time for one world. A task that never waits would stop virtual time forever.
-const REAL_TIME_MAX: Duration = Duration::from_secs(20 * 60);
+const REAL_TIME_MAX: Duration = Duration::from_mins(20);
 /// A file system in memory, on which a sync takes no real time.
 const MEMORY: &str = "/dev/shm";
 

@@ -14,10 +14,10 @@ use xtask::UNAVAILABLE;
 
 /// Maximum run time of a real-time test. This only catches hangs; the longest test takes about a
 /// minute.
-const TEST_TIME_MAX: Duration = Duration::from_secs(10 * 60);
+const TEST_TIME_MAX: Duration = Duration::from_mins(10);
 
 /// Maximum run time of any other job, which may get little CPU time while the real-time tests run.
-const OTHER_TIME_MAX: Duration = Duration::from_secs(45 * 60);
+const OTHER_TIME_MAX: Duration = Duration::from_mins(45);
 
 /// The niceness of background Cargo commands. Each gets about 10 % of the CPU time that a competing
 /// real-time test gets.

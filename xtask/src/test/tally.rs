@@ -80,8 +80,7 @@ impl Tally {
                 let tail = lines[lines.len().saturating_sub(OUTPUT_LINES_MAX)..].join("\n");
                 let log = log
                     .as_ref()
-                    .map(|log| format!(" ({})", log.display()))
-                    .unwrap_or_default();
+                    .map_or_default(|log| format!(" ({})", log.display()));
                 _ = writeln!(text, "\n==> {label} {name}{log}\n{tail}");
             }
         }

@@ -77,7 +77,7 @@ fn imports(folder: &str, sources: &[Source]) -> Imports {
     let root = sources
         .iter()
         .find(|source| source.path == Path::new(folder).join("lib.rs"));
-    let homes = root.map(|root| re_exports(&root.text)).unwrap_or_default();
+    let homes = root.map_or_default(|root| re_exports(&root.text));
     let mut imports: Imports = Imports::new();
     for source in sources {
         let Ok(path) = source.path.strip_prefix(folder) else {

@@ -161,7 +161,7 @@ impl Connection {
     }
 
     async fn write(&mut self, key: &str, value: Option<u64>, expects: Option<u64>) -> Result<bool> {
-        let text = value.map(|value| value.to_string()).unwrap_or_default();
+        let text = value.map_or_default(|value| value.to_string());
         match self {
             Self::Consul(http) => {
                 let method = if value.is_some() {
@@ -169,9 +169,7 @@ impl Connection {
                 } else {
                     Method::DELETE
                 };
-                let condition = expects
-                    .map(|version| format!("?cas={version}"))
-                    .unwrap_or_default();
+                let condition = expects.map_or_default(|version| format!("?cas={version}"));
                 Ok(http
                     .send(method, &format!("/v1/kv/{key}{condition}"), text)
                     .await?

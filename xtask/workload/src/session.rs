@@ -57,7 +57,7 @@ impl Session {
 
     /// Returns false if the session has ended, or no longer holds the lock.
     pub(super) async fn renew(&self, lock: Option<&str>) -> Result<bool> {
-        let query = lock.map(|name| format!("?lock={name}")).unwrap_or_default();
+        let query = lock.map_or_default(|name| format!("?lock={name}"));
         let path = format!("sessions/{}{query}", self.id);
         match request(&self.agent, Method::PUT, &path).await?.status {
             StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(false),

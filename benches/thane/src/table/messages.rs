@@ -264,11 +264,11 @@ pub(crate) fn measure() -> (Vec<Row>, Noise) {
     let timings = timing::measure(&mut works);
     let mut cells = cells
         .iter()
-        .zip(timings.chunks_exact(2))
-        .map(|(bytes, timings)| Cell {
+        .zip(timings.as_chunks().0)
+        .map(|(bytes, [encode, decode])| Cell {
             bytes: *bytes,
-            encode_ns: timings[0].median_ns,
-            decode_ns: timings[1].median_ns,
+            encode_ns: encode.median_ns,
+            decode_ns: decode.median_ns,
         });
     let rows = cases
         .iter()

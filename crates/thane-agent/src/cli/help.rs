@@ -62,9 +62,7 @@ fn find(group: Option<&Command>, name: &str) -> Result<&'static Command, Failure
         .iter()
         .find(|command| command.name() == name)
         .ok_or_else(|| {
-            let prefix = group
-                .map(|group| format!("{} ", group.name()))
-                .unwrap_or_default();
+            let prefix = group.map_or_default(|group| format!("{} ", group.name()));
             let unknown = format!("Unknown command '{prefix}{}'", for_terminal(name));
             if let Some(advice) = consul::command_advice(&format!("{prefix}{name}")) {
                 return Failure::with_hint(unknown, advice);

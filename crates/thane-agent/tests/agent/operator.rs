@@ -331,7 +331,7 @@ impl Operator {
             .parse()
             .unwrap();
         let known = Snapshot::new(vec![key.public_key()], Vec::new());
-        let made = SystemTime::now() - Duration::from_secs(30 * 24 * 3600);
+        let made = SystemTime::now() - Duration::from_hours(30 * 24);
         let sign = |number| {
             let mut token = NewToken::generate("old", ["discovery"]).unwrap();
             token.ttl = ttl;

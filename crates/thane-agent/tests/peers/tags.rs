@@ -7,8 +7,7 @@ fn tags_of(name: &str, members: &[Member]) -> BTreeMap<String, String> {
     members
         .iter()
         .find(|member| member.name == name)
-        .map(|member| member.tags.clone())
-        .unwrap_or_default()
+        .map_or_default(|member| member.tags.clone())
 }
 
 fn tags<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {

@@ -158,8 +158,7 @@ fn troubled_member(why: &Explanation) -> Option<Finding> {
         .take_while(|record| record.state != "alive")
         .find(|record| record.kind == "probe-failed")
         .or(why.evidence.last())
-        .map(|record| format!(": {}", record.text))
-        .unwrap_or_default();
+        .map_or_default(|record| format!(": {}", record.text));
     match (MemberStatus::from_name(&why.status), why.state.as_str()) {
         (Some(MemberStatus::Failed), _) => {
             let what = format!("failed {} ago{cause}", span(ago));

@@ -104,7 +104,7 @@ impl WireForm<Section> for BTreeSet<String> {
 
 impl<T: WireForm<Section>> Field<Stats> for T {
     fn take(sections: &mut Stats, name: &str) -> Self {
-        sections.remove(name).map(T::from_wire).unwrap_or_default()
+        sections.remove(name).map_or_default(T::from_wire)
     }
 
     fn put(self, sections: &mut Stats, name: &str) {

@@ -9,7 +9,7 @@ use thane_wire::rpc::History;
 use super::explain::utc;
 
 /// How far a request looks back by default.
-pub const SINCE_DEFAULT: Duration = Duration::from_secs(24 * 3600);
+pub const SINCE_DEFAULT: Duration = Duration::from_hours(24);
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "History")]

@@ -21,8 +21,7 @@ pub fn digest_of(records: &[&Record]) -> String {
     let sum = digest(&SHA256, &encoded.concat());
     sum.as_ref()
         .try_into()
-        .map(|sum| thane::identity::format_key(&sum))
-        .unwrap_or_default()
+        .map_or_default(|sum| thane::identity::format_key(&sum))
 }
 
 /// All policies and tokens, each sorted by name.

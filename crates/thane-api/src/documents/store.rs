@@ -369,7 +369,7 @@ pub fn value(value: &kv::Value) -> KeyValue {
                 .map(|(name, value)| (name.clone(), value.to_vec()))
                 .collect_map(),
         ),
-        other => KeyValue::Value(other.bytes().map(|it| it.to_vec()).unwrap_or_default()),
+        other => KeyValue::Value(other.bytes().map_or_default(|it| it.to_vec())),
     }
 }
 

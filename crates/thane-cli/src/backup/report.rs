@@ -27,8 +27,7 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
     let cell = manifest
         .cell
         .as_ref()
-        .map(|cell| format!(" in cell {cell}"))
-        .unwrap_or_default();
+        .map_or_default(|cell| format!(" in cell {cell}"));
     let stale = if manifest.stale {
         ", without contacting the voters"
     } else {

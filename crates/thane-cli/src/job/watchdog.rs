@@ -79,7 +79,7 @@ impl Watchdog {
     /// Makes the helper kill the job at this time, unless a later call sets a new time.
     pub(super) fn allow(&mut self, until: Instant, command: Option<RawPid>) {
         let time = until.saturating_duration_since(lease_time());
-        let command = command.map(|pid| pid.to_string()).unwrap_or_default();
+        let command = command.map_or_default(|pid| pid.to_string());
         if let Some(pipe) = &mut self.0.stdin {
             // The write fails only if the helper was killed.
             _ = pipe.write_all(format!("{} {command}\n", time.as_millis()).as_bytes());

@@ -294,9 +294,7 @@ impl Keys {
     /// Prints the [`Keys::hint`] on standard error, for a command that succeeds anyway.
     pub(super) fn print_hint(&mut self, prefix: &str, is_whole: bool) {
         if let Some(hint) = self.hint(prefix, is_whole) {
-            let cell = cell(&self.parsed)
-                .map(|cell| format!("{cell}: "))
-                .unwrap_or_default();
+            let cell = cell(&self.parsed).map_or_default(|cell| format!("{cell}: "));
             complain(&format!("{cell}{hint}\n"));
         }
     }

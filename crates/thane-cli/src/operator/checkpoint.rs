@@ -111,8 +111,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     {
         let id = token.id()[..]
             .try_into()
-            .map(|id| format_key(&id))
-            .unwrap_or_default();
+            .map_or_default(|id| format_key(&id));
         output.line(&format!(
             "{retired} token {id} for '{}'.",
             Snapshot::name_in(token)

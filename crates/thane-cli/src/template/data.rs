@@ -147,7 +147,7 @@ impl TryFrom<ServiceEntry> for ServiceData {
             .map_err(|invalid| anyhow!("omitted the instance {id:?} on {node:?}: {invalid}"))?;
         let host = host(&address);
         let ip = address.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
-        let ip = ip.map(|ip| ip.to_string()).unwrap_or_default();
+        let ip = ip.map_or_default(|ip| ip.to_string());
         let endpoint = format!("{host}:{port}");
         Ok(Self {
             name,
@@ -264,7 +264,7 @@ fn members(client: &mut Client) -> Result<Value, Error> {
     let mut members = answered(client.members())?;
     members.sort_indirect_by(|a, b| a.name.cmp(&b.name));
     let members = members.into_iter().map(|member| {
-        let address = ip_of(&member).map(|ip| ip.to_string()).unwrap_or_default();
+        let address = ip_of(&member).map_or_default(|ip| ip.to_string());
         let name = member.name;
         let port = member.port;
         let status = member.status;

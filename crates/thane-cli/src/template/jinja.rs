@@ -193,6 +193,19 @@ mod tests {
         }
     }
 
+    /// Version 3 of `minijinja` changes all of these.
+    #[test]
+    fn values_render_as_in_earlier_releases() {
+        for (source, expected) in [
+            ("{{ ['a', 'b'] }}", r#"["a", "b"]"#),
+            ("{{ {'a': [1, 2]} | tojson }}", r#"{"a":[1,2]}"#),
+            ("{{ (1, 2) + [3] }}", "[1, 2, 3]"),
+            ("{{ 2.5 | round }}", "3.0"),
+        ] {
+            assert_eq!(render("test", source), expected, "{source}");
+        }
+    }
+
     #[test]
     fn only_markup_is_escaped_automatically() {
         for (name, expected) in [

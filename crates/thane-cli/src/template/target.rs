@@ -55,8 +55,7 @@ impl Target {
             return refused("is not a regular file, so it cannot be replaced");
         }
         if fs::canonicalize(template)
-            .ok()
-            .is_some_and(|template| fs::canonicalize(path).ok() == Some(template))
+            .is_ok_and(|template| fs::canonicalize(path).ok() == Some(template))
         {
             return refused("is the template itself");
         }

@@ -177,6 +177,5 @@ pub(crate) fn addr(ip: &[u8], port: u16, bind_port: u16) -> Option<SocketAddr> {
 fn versions(bytes: &[u8]) -> Versions {
     bytes
         .first_chunk()
-        .map(|six| Versions::from_bytes(*six))
-        .unwrap_or_default()
+        .map_or_default(|six| Versions::from_bytes(*six))
 }

@@ -116,8 +116,7 @@ impl Cause {
             } => {
                 let within = told
                     .at
-                    .map(|at| format!(" within {}", span(at.since(*since))))
-                    .unwrap_or_default();
+                    .map_or_default(|at| format!(" within {}", span(at.since(*since))));
                 let noun = if *refusals == 1 {
                     "connection"
                 } else {

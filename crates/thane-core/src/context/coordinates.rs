@@ -93,8 +93,7 @@ impl Context {
         let rng = &mut self.rng;
         let mut filter = entry
             .measured()
-            .map(|measured| measured.filter.clone())
-            .unwrap_or_default();
+            .map_or_default(|measured| measured.filter.clone());
         let before = self
             .measurements
             .is_some()

@@ -98,8 +98,7 @@ impl LogState {
         }
         self.stamp = log
             .as_ref()
-            .map(|log| LogMessage::stamp(log).framed())
-            .unwrap_or_default();
+            .map_or_default(|log| LogMessage::stamp(log).framed());
         self.own = log;
         self.has_changed = true;
     }

@@ -80,8 +80,7 @@ impl Node {
     /// Returns a handle to the freshness of the topic definitions.
     pub fn topics_view(&self) -> topics::View {
         self.layer::<topics::Topics>()
-            .map(|topics| topics.view.clone())
-            .unwrap_or_default()
+            .map_or_default(|topics| topics.view.clone())
     }
 
     /// Returns how much memory topics use, and which members are behind. `None` without topics.
@@ -112,8 +111,7 @@ impl Node {
     /// those of former members.
     pub fn publisher_identities(&self) -> Vec<crate::trust::grant::Admitted> {
         let both = self.layer::<topics::Topics>().zip(self.directory());
-        both.map(|(topics, directory)| topics.publisher_identities(directory))
-            .unwrap_or_default()
+        both.map_or_default(|(topics, directory)| topics.publisher_identities(directory))
     }
 
     /// Executes a command on the key-value store.

@@ -119,8 +119,7 @@ impl LayerContext<'_> {
             .cx
             .table
             .find(name)
-            .map(|id| self.cx.table[id].abilities)
-            .unwrap_or_default();
+            .map_or_default(|id| self.cx.table[id].abilities);
         abilities != Capabilities::NONE && !abilities.has(Capabilities::layer(self.number))
     }
 

@@ -214,7 +214,7 @@ impl Layers {
     /// Runs at the end of every input, and notifies the layers of changes to membership and to the
     /// search for the cluster.
     pub(crate) fn tell_changes(&mut self, cx: &mut Context) {
-        for event in cx.changes.as_mut().map(std::mem::take).unwrap_or_default() {
+        for event in cx.changes.as_mut().map_or_default(std::mem::take) {
             for number in self.numbers() {
                 self.call(cx, number, |layer, cx| layer.member_changed(cx, &event));
             }

@@ -175,7 +175,7 @@ impl Cells {
 impl Links {
     /// Reads the state of a node's links. It is empty for a node without a cell.
     pub fn of(node: &crate::Node) -> Self {
-        node.layer().map(Cells::links).unwrap_or_default()
+        node.layer().map_or_default(Cells::links)
     }
 }
 

@@ -26,8 +26,7 @@ impl Node {
         self.cx
             .table
             .find(name)
-            .map(|id| self.cx.table[id].evidence())
-            .unwrap_or_default()
+            .map_or_default(|id| self.cx.table[id].evidence())
     }
 
     /// Returns the listed members that failed before this node could see it, each with the time
@@ -116,9 +115,7 @@ impl Node {
             .table
             .find(name)
             .and_then(|id| self.cx.table[id].suspicion());
-        suspicion
-            .map(|suspicion| suspicion.accusers().to_vec())
-            .unwrap_or_default()
+        suspicion.map_or_default(|suspicion| suspicion.accusers().to_vec())
     }
 
     /// Returns the result of the last digest comparison with another member. Returns `None` if

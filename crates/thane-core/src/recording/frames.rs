@@ -27,7 +27,7 @@ const FORMATS: std::ops::RangeInclusive<u16> = 1..=2;
 const CHECKSUM_BYTES: usize = 4;
 /// Maximum duration of a recording. It is far below the clock's limit, where timers would saturate
 /// and fire in an endless loop.
-const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
+const LONGEST: Duration = Duration::from_hours(100 * 366 * 24);
 
 /// The content of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -181,8 +181,7 @@ fn in_words(outcome: &Outcome) -> String {
         result
             .as_ref()
             .err()
-            .map(|error| format!(": {error}"))
-            .unwrap_or_default()
+            .map_or_default(|error| format!(": {error}"))
     };
     match outcome {
         Outcome::Join { contacted, failed } => {

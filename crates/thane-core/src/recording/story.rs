@@ -93,9 +93,8 @@ impl<'a> Story<'a> {
                 Some(Piece::Input { at, input }) => {
                     let input = input.ok();
                     let heard = self.overheard.as_mut().zip(input.as_ref());
-                    let happened = heard
-                        .map(|(overheard, input)| overheard.observe(input))
-                        .unwrap_or_default();
+                    let happened =
+                        heard.map_or_default(|(overheard, input)| overheard.observe(input));
                     self.next = Some(Passage {
                         at,
                         input,

@@ -481,7 +481,7 @@ fn a_truncated_recording_is_read_up_to_the_cut() {
 
 #[test]
 fn no_recording_lasts_longer_than_a_node_can() {
-    const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+    const YEAR: Duration = Duration::from_hours(365 * 24);
     for (after, is_read) in [
         (90 * YEAR, true),
         (101 * YEAR, false),

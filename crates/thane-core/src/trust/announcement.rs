@@ -84,9 +84,7 @@ fn padded(versions: &[u8]) -> [u8; VERSIONS_BYTES] {
 /// The signed bytes. They do not depend on details that a member may change when it forwards the
 /// announcement.
 fn statement(alive: &Alive<'_>) -> Vec<u8> {
-    let (ip, len) = ip_from_bytes(alive.addr)
-        .map(|ip| ip_bytes(ip.to_canonical()))
-        .unwrap_or_default();
+    let (ip, len) = ip_from_bytes(alive.addr).map_or_default(|ip| ip_bytes(ip.to_canonical()));
     let mut out = Vec::new();
     let mut w = Writer::rpc(&mut out);
     w.str(alive.node)

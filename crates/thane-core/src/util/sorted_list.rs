@@ -162,8 +162,9 @@ impl<T: Copy> SortedList<(u32, T)> {
         let Range { start, end } = self.chunks.get(index).cloned().unwrap_or_default();
         // A chunk is rarely cached. A binary search would wait for one cache line after another,
         // whereas these loads overlap.
-        let strides = self.slots[start..end].chunks_exact(STRIDE);
-        let skipped = STRIDE * strides.filter(|stride| stride[STRIDE - 1].0 < tag).count();
+        let (strides, _) = self.slots[start..end].as_chunks::<STRIDE>();
+        let earlier = strides.iter().filter(|stride| stride[STRIDE - 1].0 < tag);
+        let skipped = STRIDE * earlier.count();
         let rest = Iter {
             list: self,
             index,

@@ -23,10 +23,7 @@ fn rows(text: &str) -> Vec<Value> {
 /// The recorded receiver, with the row's deviations.
 fn receiver(row: &Value) -> Bench {
     let settings = &row["config"];
-    let keys = settings["keys"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
+    let keys = settings["keys"].as_array().map_or_default(Vec::as_slice);
     let config = Config {
         label: settings["label"].as_str().unwrap_or_default().to_owned(),
         keyring: Keyring::new(keys.iter().map(|key| Key::new(&unhex(text(key))).unwrap())),

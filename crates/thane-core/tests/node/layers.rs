@@ -185,14 +185,14 @@ fn gossip_reaches_exactly_the_members_that_run_the_layer() {
     );
     command(&mut net.nodes[0], now, "spread tea").unwrap();
     net.run(ms(1000));
-    for at in 0..9 {
+    for (at, node) in net.nodes.iter().enumerate() {
         // The sender also receives its own message from the other members.
         let expected: &[&str] = if puppets.contains(&at) {
             &["heard tea"]
         } else {
             &[]
         };
-        let heard: Vec<&String> = net.nodes[at]
+        let heard: Vec<&String> = node
             .told
             .iter()
             .filter(|line| line.starts_with("heard"))

@@ -93,8 +93,8 @@ fn no_event_names_the_address_that_was_left() {
         let mut net = Net::joined(5);
         net.down.insert(1);
         net.run(ms(dead_ms));
-        for node in 0..5 {
-            net.nodes[node].events.clear();
+        for node in &mut net.nodes {
+            node.events.clear();
         }
         let new = recreate(&mut net, 1);
         net.run(ms(10_000));

@@ -83,7 +83,7 @@ fn a_node_lives_with_the_largest_numbers() {
             assert_eq!(bench.node.member(&name).unwrap().state, State::Suspect);
         }
         // A longer recording is rejected.
-        let end = Time::from_start(Duration::from_secs(100 * 365 * 24 * 3600));
+        let end = Time::from_start(Duration::from_hours(100 * 365 * 24));
         for _wake in 0..200 {
             bench.now = bench.now.max(bench.node.poll_timeout()).min(end);
             bench.node.handle_timeout(bench.now);

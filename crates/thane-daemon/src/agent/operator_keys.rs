@@ -47,8 +47,7 @@ pub(super) async fn reason_to_refuse(node: &Node, keys: &[OperatorPublicKey]) ->
         Some(identities) => identities
             .report()
             .await
-            .map(|report| report.members)
-            .unwrap_or_default(),
+            .map_or_default(|report| report.members),
         None => Vec::new(),
     };
     let members = members.iter().filter(

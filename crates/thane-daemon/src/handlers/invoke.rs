@@ -441,7 +441,7 @@ fn standard_input(event: &AgentEvent, payload: Payload) -> Vec<u8> {
         AgentEvent::User(user) => input(&user.payload),
         AgentEvent::Query(query) => input(&query.payload),
         AgentEvent::Message(message) => input(&message.payload),
-        AgentEvent::Key(change) => input(&change.value.as_ref().map(shown).unwrap_or_default()),
+        AgentEvent::Key(change) => input(&change.value.as_ref().map_or_default(shown)),
     }
 }
 
@@ -458,7 +458,7 @@ fn with_newline(payload: &[u8]) -> Vec<u8> {
 fn member_line(member: &Member) -> String {
     let clean = |text: &str| text.replace('\t', "\\t").replace('\n', "\\n");
     let tags = member.tags();
-    let role = tags.get("role").map(String::as_str).unwrap_or_default();
+    let role = tags.get("role").map_or_default(String::as_str);
     let all = tags
         .iter()
         .map(|(key, value)| format!("{key}={value}"))

@@ -179,7 +179,7 @@ fn describe(cause: &Cause) -> Explanation {
     if let Cause::FailedEarlier { .. } = cause {
         return cause.to_string().into();
     }
-    let mut explanation = Reason::of(cause).map(Explanation::from).unwrap_or_default();
+    let mut explanation = Reason::of(cause).map_or_default(Explanation::from);
     let names: Vec<_> = accusers(cause).iter().map(ToString::to_string).collect();
     if !names.is_empty() {
         explanation.text = format!("{} (seen by {})", explanation.text, some_of(&names, 3));

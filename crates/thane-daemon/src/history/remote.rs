@@ -65,7 +65,7 @@ pub(crate) async fn serve(node: Node, journal: Arc<Mutex<Journal>>) {
 /// Adds the entries that only the voters have.
 pub(crate) async fn add_from_voters(node: &Node, request: &ReadHistory, excerpt: &mut Excerpt) {
     let card = node.authority().await.ok().flatten();
-    let voters = card.map(|card| card.voters).unwrap_or_default();
+    let voters = card.map_or_default(|card| card.voters);
     let others = voters
         .iter()
         .filter(|voter| **voter != excerpt.agent)

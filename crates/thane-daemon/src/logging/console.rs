@@ -166,7 +166,7 @@ impl Console {
         let fits = self
             .lines
             .queued
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, one_more)
             .is_ok();
         if !fits
             || self

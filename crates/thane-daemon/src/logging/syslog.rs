@@ -164,8 +164,7 @@ impl SyslogSink {
         let first = shared
             .paths
             .first()
-            .map(|path| path.display().to_string())
-            .unwrap_or_default();
+            .map_or_default(|path| path.display().to_string());
         lock(&shared.state).link.is_none().then(|| {
             format!(
                 "Warning: no syslog daemon is listening at {first}; logging only to standard \
@@ -213,7 +212,7 @@ impl Shared {
     fn message(&self, severity: u8, text: &str) -> Vec<u8> {
         let priority = self.facility * 8 + severity;
         let time = Timestamp::now()
-            .to_zoned(self.time_zone.clone())
+            .to_zoned_datetime(self.time_zone.clone())
             .strftime("%b %e %H:%M:%S")
             .to_string();
         let pid = std::process::id();

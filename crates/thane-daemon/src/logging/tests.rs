@@ -66,7 +66,9 @@ fn shown(log: &Log, written: &Mutex<Vec<u8>>) -> String {
 
 #[test]
 fn lines_have_serfs_form() {
-    let now = "2026-11-21T19:56:01.9[UTC]".parse::<jiff::Zoned>().unwrap();
+    let now = "2026-11-21T19:56:01.9[UTC]"
+        .parse::<jiff::ZonedDateTime>()
+        .unwrap();
     assert_eq!(
         format_line(&now, LogLevel::Err, "agent", "leave failed\n"),
         "2026/11/21 19:56:01 [ERR] agent: leave failed"

@@ -14,7 +14,7 @@ const KNOWN_MAX: usize = 1024;
 const RETRY_FIRST: Duration = Duration::from_secs(55);
 
 /// Maximum backoff. Each failure doubles the backoff up to this limit.
-const RETRY_MAX: Duration = Duration::from_secs(16 * 60);
+const RETRY_MAX: Duration = Duration::from_mins(16);
 
 /// The state of the addresses that were found.
 #[derive(Debug)]

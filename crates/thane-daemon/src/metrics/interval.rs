@@ -222,7 +222,7 @@ fn start_of(now: Timestamp) -> Timestamp {
 
 /// Formats a time as Go does: `2026-11-21 19:49:24.5 +0000 UTC`.
 fn go_time(time: Timestamp) -> String {
-    let local = time.to_zoned(local_time::zone());
+    let local = time.to_zoned_datetime(local_time::zone());
     let fraction = format!("{:09}", local.subsec_nanosecond());
     let fraction = fraction.trim_end_matches('0');
     let dot = if fraction.is_empty() { "" } else { "." };

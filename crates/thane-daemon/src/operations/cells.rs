@@ -30,7 +30,7 @@ impl Operation for ListCells {
             .iter()
             .map(|cell| (cell.name.clone(), entry(cell)))
             .collect_map();
-        let own = cells.own().map(|own| own.name.clone()).unwrap_or_default();
+        let own = cells.own().map_or_default(|own| own.name.clone());
         let mut pongs = cells.ping(
             names.into_iter().filter(|name| self.pings && *name != own),
             PING_MAX,

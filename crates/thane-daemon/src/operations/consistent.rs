@@ -299,8 +299,7 @@ pub(crate) fn key(pair: &Pair) -> ConsistentKey {
         version: pair.modified,
         session: pair
             .holder
-            .map(|holder| holder.session.to_string())
-            .unwrap_or_default(),
+            .map_or_default(|holder| holder.session.to_string()),
         fence: pair.holder.map_or(0, |holder| holder.fence),
     }
 }

@@ -109,8 +109,7 @@ impl Known {
             // Report the network only if it is in use, since its tag may have been set by hand.
             network: network
                 .filter(|(_, at)| *at == member.reached_at())
-                .map(|it| it.0)
-                .unwrap_or_default(),
+                .map_or_default(|it| it.0),
             status: member.status.to_string(),
             state: member.state.to_string(),
             since_ns: clock.unix_ns(member.state_since),
@@ -149,9 +148,7 @@ impl Known {
 
 fn unknown(name: &str, members: &[Member]) -> Error {
     let meant = nearest(name, members.iter().map(|member| &*member.name));
-    let meant = meant
-        .map(|near| format!("; did you mean {}?", go_quote(near)))
-        .unwrap_or_default();
+    let meant = meant.map_or_default(|near| format!("; did you mean {}?", go_quote(near)));
     Error::coded(
         ErrorCode::UnknownMember,
         format!("no member is named {}{meant}", go_quote(name)),

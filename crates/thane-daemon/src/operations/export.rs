@@ -347,10 +347,7 @@ mod tests {
         let mut current = None;
         let mut keys = Vec::<ExportedKey>::new();
         while keys.is_empty() || current.is_some() {
-            let after = keys
-                .last()
-                .map(|key| key.entry.key.clone())
-                .unwrap_or_default();
+            let after = keys.last().map_or_default(|key| key.entry.key.clone());
             let request = ExportKeys {
                 space: "store".to_owned(),
                 after,

@@ -59,13 +59,11 @@ impl Operation for ListIdentities {
             names: token
                 .grant
                 .as_ref()
-                .map(|grant| grant.names().to_owned())
-                .unwrap_or_default(),
+                .map_or_default(|grant| grant.names().to_owned()),
             role: token
                 .grant
                 .as_ref()
-                .map(|grant| grant.role().to_string())
-                .unwrap_or_default(),
+                .map_or_default(|grant| grant.role().to_string()),
             is_closed: token.is_closed,
         };
         let revoked = |revoked: &identity::Revocation| RevokedMember {
@@ -75,11 +73,7 @@ impl Operation for ListIdentities {
         Ok(IdentityList {
             agent: node.name().to_owned(),
             mode: report.mode.to_string(),
-            cell: node
-                .cells()
-                .own()
-                .map(|cell| cell.name.clone())
-                .unwrap_or_default(),
+            cell: node.cells().own().map_or_default(|cell| cell.name.clone()),
             members,
             tokens: report.tokens.iter().map(token).collect(),
             revoked: report.revoked.iter().map(revoked).collect(),
@@ -172,8 +166,7 @@ async fn add_unlisted(
                 identity: identity.to_owned(),
                 role: grant
                     .filter(|_| identity == VALID)
-                    .map(|it| it.role().to_string())
-                    .unwrap_or_default(),
+                    .map_or_default(|it| it.role().to_string()),
                 key: format_key(&key),
                 token: format_key(&token),
             });
@@ -189,9 +182,7 @@ fn entry(member: &identity::MemberIdentity) -> MemberIdentity {
         Standing::Missing => ("missing", None, ""),
         _ => (UNSIGNED, None, ""),
     };
-    let (key, token) = keys
-        .map(|(key, token)| (format_key(key), format_key(token)))
-        .unwrap_or_default();
+    let (key, token) = keys.map_or_default(|(key, token)| (format_key(key), format_key(token)));
     MemberIdentity {
         name: member.name.to_string(),
         status: member.status.to_string(),

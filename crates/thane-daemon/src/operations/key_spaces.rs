@@ -59,8 +59,7 @@ impl Operation for ReadKeySpaces {
             consul: cx
                 .agent()
                 .consul_space()
-                .map(KeySpace::name)
-                .unwrap_or_default()
+                .map_or_default(KeySpace::name)
                 .to_owned(),
         })
     }

@@ -224,10 +224,7 @@ async fn absent(cx: &Context<'_>) -> Vec<(String, String)> {
         };
         absent.push((format!("{prefix}{name}"), member.status.to_string()));
     };
-    let own = cells
-        .own()
-        .map(|cell| format!("{}/", cell.name))
-        .unwrap_or_default();
+    let own = cells.own().map_or_default(|cell| format!("{}/", cell.name));
     members::absent(cx.node())
         .await
         .iter()

@@ -284,10 +284,7 @@ impl Operation for TakeLock {
                 holder: Vec::new(),
             }),
             Err(ConsistentError::TimedOut(_)) => {
-                let holder = kv
-                    .get(&key)
-                    .map(|pair| pair.value.to_vec())
-                    .unwrap_or_default();
+                let holder = kv.get(&key).map_or_default(|pair| pair.value.to_vec());
                 Ok(LockTaken { fence: 0, holder })
             }
             Err(error) => Err(doubtful_if_stopped(error)),

@@ -99,9 +99,7 @@ impl Operation for Respond<'_> {
         let query = self.pending.find(self.id, agent.node.now());
         vec![Need::write(
             Kind::MemberQuery,
-            query
-                .map(|query| query.name.to_string())
-                .unwrap_or_default(),
+            query.map_or_default(|query| query.name.to_string()),
         )]
     }
 

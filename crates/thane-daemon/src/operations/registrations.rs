@@ -31,8 +31,7 @@ impl Operation for ClaimService {
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
         agent
             .registry()
-            .map(|it| it.needs_to_register(std::slice::from_ref(&self.spec), &[]))
-            .unwrap_or_default()
+            .map_or_default(|it| it.needs_to_register(std::slice::from_ref(&self.spec), &[]))
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Lifeline, Error> {

@@ -158,7 +158,7 @@ fn receipt(
         member: sender.member.to_string(),
         life: sender.life.into(),
         first,
-        ordered_by: group.map(authority::name).unwrap_or_default(),
+        ordered_by: group.map_or_default(authority::name),
         ..Published::default()
     }
 }
@@ -191,7 +191,7 @@ impl Operation for ReadTopic {
             Ok(from) => topic.subscribe(from),
             Err(cursor) => {
                 let (messages, moved) = topic.resume(cursor).await?;
-                note = moved.map(why_moved).unwrap_or_default();
+                note = moved.map_or_default(why_moved);
                 messages
             }
         };
@@ -284,8 +284,7 @@ fn message(item: Delivery, cursor: String) -> Message {
         Delivery::Gap { sender, count, why } => Message {
             member: sender
                 .as_ref()
-                .map(|sender| sender.member.to_string())
-                .unwrap_or_default(),
+                .map_or_default(|sender| sender.member.to_string()),
             life: sender.map_or(0, |sender| sender.life.into()),
             missing: count,
             why: gap_reason(why).to_owned(),

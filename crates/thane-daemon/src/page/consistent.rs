@@ -122,8 +122,7 @@ impl SessionEntry {
     fn of(store: &ConsistentStore, id: SessionId) -> Self {
         let (name, member) = store
             .session(id)
-            .map(|session| (session.name.clone(), session.member.clone()))
-            .unwrap_or_default();
+            .map_or_default(|session| (session.name.clone(), session.member.clone()));
         Self {
             session: id.to_string(),
             name,
@@ -147,8 +146,7 @@ impl ConsistentValue {
             ),
             session: pair
                 .holder
-                .map(|holder| holder.session.to_string())
-                .unwrap_or_default(),
+                .map_or_default(|holder| holder.session.to_string()),
         }
     }
 }

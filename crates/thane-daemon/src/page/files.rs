@@ -150,7 +150,7 @@ impl File {
     fn compressed(&self) -> Bytes {
         let compress = || {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
-            let slim = str::from_utf8(self.bytes).map(slim).unwrap_or_default();
+            let slim = str::from_utf8(self.bytes).map_or_default(slim);
             let written = encoder
                 .write_all(slim.as_bytes())
                 .and_then(|()| encoder.finish());

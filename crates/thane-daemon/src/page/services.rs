@@ -104,10 +104,8 @@ fn instance(found: &services::Instance) -> Instance {
         external: !found.node.is_member(),
         tags: found.service.tags.clone(),
         state: (health != Health::Passing).then(|| health.as_str()),
-        check: worst.map(name).unwrap_or_default(),
-        output: worst
-            .map(|check| check.output.chars().take(OUTPUT_MAX).collect())
-            .unwrap_or_default(),
+        check: worst.map_or_default(name),
+        output: worst.map_or_default(|check| check.output.chars().take(OUTPUT_MAX).collect()),
     }
 }
 

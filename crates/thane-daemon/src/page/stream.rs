@@ -113,7 +113,7 @@ struct Stream {
 
 /// Appends an event to `text`. The ID is the cursor from which the client resumes.
 fn event(text: &mut String, kind: &str, id: Option<Cursor>, data: &str) {
-    let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+    let id = id.map_or_default(|id| format!("id: {id}\n"));
     _ = write!(text, "event: {kind}\n{id}data: {data}\n\n");
 }
 

@@ -238,9 +238,7 @@ async fn whole_query(caller: &mut Caller, query: rpc::Query) -> Result<Vec<u8>, 
     if let Some(mut replies) = caller.call(query).await? {
         while let Some(reply) = replies.next().await {
             bytes.extend(
-                queries::to_record(reply)
-                    .map(|record| queries::encoded(record, 0))
-                    .unwrap_or_default(),
+                queries::to_record(reply).map_or_default(|record| queries::encoded(record, 0)),
             );
             if bytes.len() > QUERY_BYTES_MAX {
                 return Err(Error::invalid(format!(

@@ -98,8 +98,7 @@ async fn voters(api: &Api) -> Vec<String> {
         .await
         .ok()
         .flatten()
-        .map(|card| card.voters)
-        .unwrap_or_default()
+        .map_or_default(|card| card.voters)
 }
 
 async fn itself(State(api): State<Api>) -> Reply {

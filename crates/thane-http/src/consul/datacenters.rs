@@ -24,7 +24,7 @@ use crate::{Api, ApiError, KeysFrom, Params};
 
 /// The timeout of a forwarded request, which is longer than any blocking query. An unresponsive
 /// cell is still detected within seconds.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(660);
+const FORWARD_TIMEOUT: Duration = Duration::from_mins(11);
 /// The paths on which Consul ignores `dc`, even if the datacenter does not exist.
 const AGENT_LOCAL: [&str; 4] = [
     "/v1/agent/",

@@ -321,9 +321,7 @@ async fn forward(node: &Node, member: &str, action: Action, body: &[u8]) -> Resu
         ))
     })?;
     let (status, text) = response.split_at_checked(2).unwrap_or_default();
-    let status = <[u8; 2]>::try_from(status)
-        .map(u16::from_be_bytes)
-        .unwrap_or_default();
+    let status = <[u8; 2]>::try_from(status).map_or_default(u16::from_be_bytes);
     match StatusCode::from_u16(status) {
         Ok(StatusCode::OK) => Ok(()),
         Ok(status) => Err(ApiError::new(status, String::from_utf8_lossy(text))),

@@ -113,7 +113,8 @@ fn time(value: &[u8]) -> Option<SystemTime> {
     );
     let parsed = jiff::fmt::strtime::parse("%Y%m%d%H%M%S%z", text).ok()?;
     // The date for "never expires" is just beyond the range of a timestamp.
-    Some(parsed.to_timestamp().unwrap_or(Timestamp::MAX).into())
+    let timestamp = parsed.to_timestamp().unwrap_or(Timestamp::MAX);
+    timestamp.try_into().ok()
 }
 
 #[cfg(test)]

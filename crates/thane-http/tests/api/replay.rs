@@ -126,10 +126,7 @@ pub(crate) async fn replay_file(path: &Path, agent: &Agent, other: Other<'_>) {
     let steps = topic["steps"].as_array().unwrap();
     for (number, step) in steps.iter().enumerate() {
         if let Err(why) = play(step, agent, &mut names, other).await {
-            wrong.push(format!(
-                "step {number}: {}\n   but: {why}",
-                &step["request"]
-            ));
+            wrong.push(format!("step {number}: {}\n   but: {why}", step["request"]));
         }
     }
     assert!(

@@ -21,7 +21,7 @@ pub const UNKNOWN_TOKEN: &str = "ACL not found";
 /// The policy for DNS, unless another one is configured.
 const DNS_POLICY: &str = "discovery";
 /// A token with a TTL is refused while the time of its signing is more than this far in the future.
-const SIGNED_AHEAD_MAX: Duration = Duration::from_secs(24 * 3600);
+const SIGNED_AHEAD_MAX: Duration = Duration::from_hours(24);
 
 /// The settings of an [`Authorizer`], which can change while it runs. `Debug` redacts the token.
 #[derive(Clone, Default)]

@@ -290,9 +290,7 @@ fn time_at(unix_ms: u64) -> Option<SystemTime> {
 
 /// A revocation counts even if its body is unreadable.
 fn read_revocation(record: &Record) -> Option<(TokenId, String)> {
-    let name = wire::decode(record.body())
-        .map(|RevocationBody { name }| name)
-        .unwrap_or_default();
+    let name = wire::decode(record.body()).map_or_default(|RevocationBody { name }| name);
     Some((TokenId::of_record(record)?, name))
 }
 

@@ -139,10 +139,7 @@ impl Cells {
                 )
                 .await?;
             let Page { records, is_last } = decode(&page)?;
-            request.after = records
-                .last()
-                .map(|it| Arc::clone(&it.name))
-                .unwrap_or_default();
+            request.after = records.last().map_or_default(|it| Arc::clone(&it.name));
             members.extend(
                 records
                     .into_iter()
@@ -210,6 +207,6 @@ mod tests {
             );
             request.after = received.last().unwrap().name.clone();
         }
-        assert!(received == all);
+        assert_eq!(received, all);
     }
 }

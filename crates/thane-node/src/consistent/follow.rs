@@ -197,8 +197,7 @@ impl Node {
     #[doc(hidden)]
     pub fn take_ended_sessions(&self) -> Vec<super::EndedSession> {
         let view = self.feature::<Replicas>().view.get();
-        view.map(|view| view.replica().take_ended_sessions())
-            .unwrap_or_default()
+        view.map_or_default(|view| view.replica().take_ended_sessions())
     }
 
     /// See [`View::source`].
@@ -286,12 +285,7 @@ impl Link for NodeLink {
     async fn voters(&self) -> Option<Vec<String>> {
         match Node::upgrade(&self.0)?.authority().await {
             Err(CommandError::Stopped) => None,
-            card => Some(
-                card.ok()
-                    .flatten()
-                    .map(|card| card.voters)
-                    .unwrap_or_default(),
-            ),
+            card => Some(card.ok().flatten().map_or_default(|card| card.voters)),
         }
     }
 

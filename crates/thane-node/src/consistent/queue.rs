@@ -68,7 +68,7 @@ pub fn locks(store: &ConsistentStore) -> Vec<LockStatus> {
             LockStatus {
                 key: key.into(),
                 holder: held.and_then(|pair| pair.holder),
-                value: held.map(|pair| pair.value.clone()).unwrap_or_default(),
+                value: held.map_or_default(|pair| pair.value.clone()),
                 waiters: queue.iter().map(Entry::waiter).collect(),
             }
         })

@@ -236,8 +236,7 @@ impl LeaderLink<'_> {
             .node
             .authority()
             .await?
-            .map(|card| card.voters)
-            .unwrap_or_default();
+            .map_or_default(|card| card.voters);
         self.attempts += 1;
         let voter = voters.get(self.attempts % voters.len().max(1));
         voter

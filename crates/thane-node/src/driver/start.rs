@@ -217,8 +217,7 @@ impl Ending {
         self.hub.end(&mut || {
             self.last
                 .get()
-                .map(|last| last.core.members().collect())
-                .unwrap_or_default()
+                .map_or_default(|last| last.core.members().collect())
         });
     }
 }

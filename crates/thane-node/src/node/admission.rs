@@ -28,9 +28,7 @@ impl Node {
         let Some(Exclusion { reason, by, .. }) = self.inner.admission.exclusion() else {
             return Ok(());
         };
-        let source = by
-            .map(|peer| format!(", according to {peer}"))
-            .unwrap_or_default();
+        let source = by.map_or_default(|peer| format!(", according to {peer}"));
         Err(CommandError::Typed(Error::denied(format!(
             "{} is shut out of its cluster{source}, so the request would reach no other member: \
              {reason}",

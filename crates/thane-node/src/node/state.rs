@@ -105,12 +105,7 @@ impl Node {
     pub async fn io_counters(&self) -> IoCounters {
         match self.ask(|reply| Command::ReadIo { reply }).await {
             Some(counters) => counters,
-            None => self
-                .inner
-                .last
-                .get()
-                .map(|last| last.io)
-                .unwrap_or_default(),
+            None => self.inner.last.get().map_or_default(|last| last.io),
         }
     }
 

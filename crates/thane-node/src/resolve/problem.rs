@@ -106,9 +106,7 @@ pub(crate) enum Problem {
 }
 
 fn on(server: Option<&SocketAddr>) -> String {
-    server
-        .map(|server| format!(" on {server}"))
-        .unwrap_or_default()
+    server.map_or_default(|server| format!(" on {server}"))
 }
 
 fn is_meant(meant: Option<&Ipv4Addr>) -> String {

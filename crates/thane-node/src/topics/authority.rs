@@ -410,12 +410,12 @@ mod tests {
             };
             add(0, &question.encode());
             assert_eq!(Question::decode(&question.encode()), Ok(question));
-            let name = Some(text.clone()).filter(|_| it[7].is_multiple_of(2));
+            let name = it[7].is_multiple_of(2).then(|| text.clone());
             let voter = Voter {
                 name: text.clone(),
                 has_vote: it[1].is_multiple_of(2),
                 is_reached: it[2].is_multiple_of(2),
-                behind: Some(it[3]).filter(|_| it[4].is_multiple_of(2)),
+                behind: it[4].is_multiple_of(2).then_some(it[3]),
             };
             let answer = match it[1] % 9 {
                 0 => Answer::Ends(vec![it[1], it[2], it[3]]),

@@ -258,8 +258,7 @@ impl World {
         self.state()
             .card
             .as_ref()
-            .map(|card| card.voters.clone())
-            .unwrap_or_default()
+            .map_or_default(|card| card.voters.clone())
     }
 
     pub(super) fn crash(&self, name: &str) {

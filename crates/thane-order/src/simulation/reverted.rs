@@ -231,7 +231,8 @@ fn random_request(rng: &mut SimRng, disk: u64) -> VoterRequest {
         committed: rng.chance(0.9),
     };
     let [prev_log_id, leader_commit, third] = [(); 3].map(|()| {
-        Some(LogId::new(leader_id(number(rng), disk), number(rng))).filter(|_| rng.chance(0.9))
+        let id = LogId::new(leader_id(number(rng), disk), number(rng));
+        rng.chance(0.9).then_some(id)
     });
     match rng.below(4) {
         0 => VoterRequest::Vote(VoteRequest::new(vote, third)),

@@ -389,10 +389,7 @@ pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs
     })?;
     let text = &*text::decode(bytes).map_err(|error| whole(error.to_string()))?;
     let tree = document::parse(text, format).map_err(|error| {
-        let remedy = error
-            .remedy
-            .map(|remedy| format!(": {remedy}"))
-            .unwrap_or_default();
+        let remedy = error.remedy.map_or_default(|remedy| format!(": {remedy}"));
         problem(
             error
                 .at

@@ -138,9 +138,8 @@ fn read<T>(
     }
     let tree = document::parse(text, Format::Json).map_err(|error| {
         let place = error.at.map(|at| document::position(body, at));
-        let place = place
-            .map(|(line, column)| format!(", line {line}, column {column}"))
-            .unwrap_or_default();
+        let place =
+            place.map_or_default(|(line, column)| format!(", line {line}, column {column}"));
         invalid(format!("{error}{place}"))
     })?;
     let mut from = Decoder::new(Source::Request);

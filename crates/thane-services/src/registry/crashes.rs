@@ -99,7 +99,7 @@ mod tests {
     use crate::definition::{ServiceSpec, request};
     use crate::{ExistingChecks, Owner, Registry, Source};
 
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DAY: Duration = Duration::from_hours(24);
 
     async fn registry() -> (thane::Node, Registry) {
         let builder = thane::Node::builder().name("a").bind("127.0.0.1:0");

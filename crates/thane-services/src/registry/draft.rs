@@ -126,7 +126,7 @@ impl<'a> Draft<'a> {
         let name = service.name.clone();
         let record = RecordId::service(&id);
         if existing == ExistingChecks::Replace {
-            let former = self.entry(&record).map(Entry::checks).unwrap_or_default();
+            let former = self.entry(&record).map_or_default(Entry::checks);
             let retained = ids.iter().collect_set();
             let gone = former
                 .iter()
@@ -210,10 +210,7 @@ impl<'a> Draft<'a> {
         let service = definition.service_id.clone().unwrap_or_default();
         let record = RecordId::service(&service);
         let name = match self.entry(&record) {
-            Some(entry) => entry
-                .service()
-                .map(|it| it.name.clone())
-                .unwrap_or_default(),
+            Some(entry) => entry.service().map_or_default(|it| it.name.clone()),
             None if service.is_empty() => {
                 self.entries.insert(own_node(), Some(Entry::node()));
                 String::new()

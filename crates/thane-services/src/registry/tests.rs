@@ -935,7 +935,7 @@ fn records_from_the_first_release_are_readable() {
         script_check(),
         check(Some("b"), http()),
         CheckDefinition {
-            deregister_after: Some(Duration::from_secs(5400)),
+            deregister_after: Some(Duration::from_mins(90)),
             ..ttl(Some("c"))
         },
         check(

@@ -96,8 +96,7 @@ impl Fleet {
                 .map(|_ltime| Bytes::new()),
             _ => Ok(node
                 .member(name)
-                .map(|it| it.addr.to_string().into())
-                .unwrap_or_default()),
+                .map_or_default(|it| it.addr.to_string().into())),
         });
         done.ok_or(CallError::Uncertain)?
             .map_err(|refused| CallError::Failed(refused.to_string()))

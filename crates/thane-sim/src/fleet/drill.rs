@@ -13,7 +13,7 @@ use crate::network::LinkFault;
 use crate::world::{Crash, HostId};
 
 /// Separated parts of a fleet find each other through random attempts, one per cell per minute.
-const WHOLE_WITHIN: Duration = Duration::from_secs(900);
+const WHOLE_WITHIN: Duration = Duration::from_mins(15);
 const MINUTE: Duration = Duration::from_secs(60);
 /// Partitions longer than this use a slower probe interval, or the run would take hours.
 const LAN_PACE_MAX: Duration = Duration::from_secs(3600);

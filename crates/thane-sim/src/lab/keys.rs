@@ -608,9 +608,7 @@ pub(super) fn find(name: &str) -> Result<&'static Key, SetupError> {
                 wanted,
                 KEYS.iter().map(|key| key.name).chain(["fault", "scenario"]),
             );
-            let meant = near
-                .map(|near| format!("; did you mean '{near}'?"))
-                .unwrap_or_default();
+            let meant = near.map_or_default(|near| format!("; did you mean '{near}'?"));
             let what = if only_settings {
                 "member setting"
             } else {
@@ -630,9 +628,7 @@ pub(super) fn in_group(group: &str, name: &str) -> Result<(), SetupError> {
     groups.dedup();
     if !groups.contains(&group) {
         let near = nearest_lenient(group, groups.iter().copied());
-        let meant = near
-            .map(|near| format!("; did you mean '{near}'?"))
-            .unwrap_or_default();
+        let meant = near.map_or_default(|near| format!("; did you mean '{near}'?"));
         let groups = groups.join(", ");
         return Err(unknown("table", group, &format!("{groups}{meant}")));
     }

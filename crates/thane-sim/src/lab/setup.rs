@@ -19,7 +19,7 @@ use crate::span;
 /// Maximum cluster size, chosen to fit in the memory of a typical machine.
 pub const NODES_MAX: usize = 50_000;
 /// Maximum virtual duration of a run. Anything longer is probably a typo.
-const DURATION_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
+const DURATION_MAX: Duration = Duration::from_hours(31 * 24);
 
 /// How the cluster starts, relative to the start of the clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -323,7 +323,7 @@ fn zones_and_matrices_say_how_far_apart_hosts_are() {
     assert_eq!(network.delay(&mut rng, A, B), 41 * MS);
     assert_eq!(network.delay(&mut rng, B, C), 71 * MS);
     assert!((0.22..0.28).contains(&lost(&fates(&mut network, B, A, 5000))));
-    assert!(lost(&fates(&mut network, A, B, 5000)) == 0.0);
+    assert_eq!(lost(&fates(&mut network, A, B, 5000)), 0.0);
     let azure = Matrix::azure();
     let half = azure.rtt(0, 2) / 2;
     network.topology = Topology::Matrix {

@@ -99,8 +99,7 @@ impl Run<'_> {
         );
         let seen = self
             .delivered(host)
-            .map(|delivered| ids(&delivered))
-            .unwrap_or_default();
+            .map_or_default(|delivered| ids(&delivered));
         // Some messages are too large for a packet.
         let length = if self.published.len() % 8 == 7 {
             3000

@@ -143,12 +143,7 @@ impl Cluster {
         if !self.is_up(at) {
             return;
         }
-        let saw: BTreeSet<String> = self
-            .view(at)
-            .get(key)
-            .as_ref()
-            .map(values)
-            .unwrap_or_default();
+        let saw: BTreeSet<String> = self.view(at).get(key).as_ref().map_or_default(values);
         self.written += 1;
         let value: String = format!("{} by n{at}", self.written);
         let now: Time = self.world.now();
@@ -629,7 +624,7 @@ fn a_member_that_returns_after_a_month_resurrects_nothing() {
     cluster.change(0, "new", false);
     for _ in 0..30 {
         cluster.world.run_for(Duration::from_secs(60));
-        cluster.world.skip(Duration::from_secs(24 * 3600));
+        cluster.world.skip(Duration::from_hours(24));
     }
     cluster.restart(2);
     cluster.judge();

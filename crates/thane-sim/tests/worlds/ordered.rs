@@ -244,7 +244,8 @@ fn all_members_deliver_messages_in_the_decided_order() {
         let mut cluster: Cluster = Cluster::new(seed, quality, &[("start", start)]);
         for _ in 0..30 {
             // Sometimes the leader dies after the commit, before it has spread the messages.
-            let leader: Option<usize> = Some(rng.below(VOTERS)).filter(|_| rng.chance(0.9));
+            let voter = rng.below(VOTERS);
+            let leader = rng.chance(0.9).then_some(voter);
             let at: usize = rng.below(MEMBERS);
             let messages: usize = rng.between(1, 5);
             let bytes: usize = if rng.chance(0.2) { 20_000 } else { 10 };

@@ -83,8 +83,7 @@ struct Cluster {
 fn own(id: &str, record: Option<Bytes>) -> OwnRecord {
     let private = record
         .clone()
-        .map(|bytes| bytes.slice(..bytes.len().min(3)))
-        .unwrap_or_default();
+        .map_or_default(|bytes| bytes.slice(..bytes.len().min(3)));
     OwnRecord {
         id: id.into(),
         record,

@@ -332,7 +332,10 @@ fn a_comparison_that_brings_nothing_writes_no_record() {
         payloads(&read_all(&mut cluster, 2, &mut StartAt::Oldest, 9)),
         ["old"]
     );
-    assert!(*cluster.world.rows(cluster.hosts[0]).of(topics::NUMBER) == before);
+    assert_eq!(
+        *cluster.world.rows(cluster.hosts[0]).of(topics::NUMBER),
+        before
+    );
 }
 
 /// A virtual machine is rolled back to a memory snapshot, and publishes before or after it has

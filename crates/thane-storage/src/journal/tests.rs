@@ -2,7 +2,6 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::{Barrier, mpsc};
 
-use redb::ReadableTable as _;
 use tempfile::{TempDir, tempdir};
 
 use super::*;
@@ -131,7 +130,7 @@ fn a_delayed_checkpoint_loses_nothing_and_never_holds_up_commits() {
     let scratch = Scratch::new();
     let crashed = Scratch::new();
     let mut journal = scratch.open().unwrap();
-    journal.delay_checkpoints(Duration::from_secs(24 * 3600));
+    journal.delay_checkpoints(Duration::from_hours(24));
     let expected = |count: u64| (0..count).map(|row| (row, 10)).collect::<Vec<_>>();
     let first = (HALF / BLOCK) as u64 + 2;
     (0..first).for_each(|row| commit(&mut journal, row, 10));

@@ -50,8 +50,7 @@ impl Migration {
         self.files
             .iter()
             .find(|file| file.name == name)
-            .map(|file| file.document.clone())
-            .unwrap_or_default()
+            .map_or_default(|file| file.document.clone())
     }
 
     fn outcome(&self, setting: &str) -> Option<Outcome> {

@@ -67,8 +67,7 @@ fn story(scratch: &Scratch, output: &mut Output) -> CommandResult {
     let refusal = stage.clients[3]
         .join(&[seed], false)
         .err()
-        .map(|it| it.to_string())
-        .unwrap_or_default();
+        .map_or_default(|it| it.to_string());
     let reason = refusal.trim().rsplit(": ").next().unwrap_or_default();
     let has_own_cell_only = stage.clients[3]
         .members()

@@ -88,9 +88,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
 
 fn no_such(name: &str) -> Failure {
     let meant = nearest(name, PAPERS.iter().map(|paper| paper.name));
-    let meant = meant
-        .map(|near| format!("; did you mean '{near}'?"))
-        .unwrap_or_default();
+    let meant = meant.map_or_default(|near| format!("; did you mean '{near}'?"));
     Failure::with_hint(
         format!("Unknown paper '{}'{meant}", for_terminal(name)),
         "Run 'thane sim paper' to list the papers.",

@@ -189,9 +189,7 @@ fn check_member(selection: &Selection, timeline: &Timeline<'_>, view: &dyn View)
         .find(|known| known.to_lowercase() == name.to_lowercase())
         .map(String::as_str);
     let near = near.or_else(|| nearest(name, names.iter().map(String::as_str)));
-    let meant = near
-        .map(|near| format!("; did you mean '{near}'?"))
-        .unwrap_or_default();
+    let meant = near.map_or_default(|near| format!("; did you mean '{near}'?"));
     Err(Failure::with_hint(
         format!("There is no member '{name}' in the replayed part of the recording{meant}"),
         format!(
@@ -461,8 +459,7 @@ fn as_text(recording: &Recording<'_>, output: &mut Output) -> CommandResult {
         let member = line
             .member
             .as_ref()
-            .map(|member| format!("{member} "))
-            .unwrap_or_default();
+            .map_or_default(|member| format!("{member} "));
         let text = format!("{head}{member}{kind}{}", line.text);
         let style = line.style();
         let column = head.chars().count();
@@ -543,8 +540,8 @@ fn explanation(
 
 /// Formats the member list at the time reached.
 fn members(playback: &Playback<'_>) -> String {
-    let members = playback.view().map(View::members).unwrap_or_default();
-    let unreachable = playback.view().map(View::unreachable).unwrap_or_default();
+    let members = playback.view().map_or_default(View::members);
+    let unreachable = playback.view().map_or_default(View::unreachable);
     let rows: Vec<_> = members
         .into_iter()
         .map(|member| {

@@ -16,9 +16,9 @@ const SMALL_BYTES: u64 = 64 << 20;
 /// Address space that threads reserve and never use.
 const RESERVED_BYTES: u64 = 160 << 20;
 /// Runs estimated to take longer than this get a warning.
-const LONG: Duration = Duration::from_secs(20 * 60);
+const LONG: Duration = Duration::from_mins(20);
 /// Runs estimated to take longer than this are rejected.
-const ENDLESS: Duration = Duration::from_secs(60 * 24 * 3600);
+const ENDLESS: Duration = Duration::from_hours(60 * 24);
 
 /// The memory still available to this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -48,10 +48,7 @@ fn codec(row: &Value) -> Codec {
         assert!(known.contains(&setting.as_str()), "{setting}");
     }
     let flag = |name: &str, default| config[name].as_bool().unwrap_or(default);
-    let keys = config["keys"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
+    let keys = config["keys"].as_array().map_or_default(Vec::as_slice);
     Codec::new(CodecConfig {
         label: config["label"].as_str().unwrap_or_default().to_owned(),
         keyring: Keyring::new(

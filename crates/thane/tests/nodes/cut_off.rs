@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::status;
 
 /// Long enough for an isolated node to fail every other member.
-const PATIENCE: Duration = Duration::from_secs(900);
+const PATIENCE: Duration = Duration::from_mins(15);
 const STEP: Duration = Duration::from_millis(20);
 
 fn builder(net: &Network, name: &str) -> Builder {

@@ -74,12 +74,12 @@ async fn a_service_is_found_past_a_dead_server_and_failing_domains() {
     );
     wait_for_status(&c, "a", Status::Alive).await;
     // The dead server was waited for once.
-    assert!(
+    assert_eq!(
         dead.take_asked()
             .iter()
             .filter(|asked| asked.contains("three.test"))
-            .count()
-            == 0
+            .count(),
+        0
     );
 }
 

@@ -115,7 +115,7 @@ pub(crate) fn reconnect_clients(agent: usize) -> Result<()> {
 
 /// Sets the fault on an agent's outgoing packets, replacing any previous fault.
 pub(crate) fn set(agent: usize, fault: Option<&Fault>) -> Result<()> {
-    let rule = fault.map(Fault::rule).unwrap_or_default();
+    let rule = fault.map_or_default(Fault::rule);
     replace_rules(agent, "output", &format!("oif lo accept\n{rule}"))
 }
 

@@ -233,7 +233,7 @@ impl<'a> Faults<'a> {
                     None => None,
                 };
                 begin();
-                let began = workload.map(Workload::now).unwrap_or_default();
+                let began = workload.map_or_default(Workload::now);
                 let flood = self.impair(kind, target, peer, rng).await;
                 sleep(hold / 2).await;
                 let mut test = Box::pin(async {

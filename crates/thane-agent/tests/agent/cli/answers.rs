@@ -374,7 +374,7 @@ fn sf_509_a_missed_quorum_fails_but_prints_all_responses() {
 
 #[test]
 fn the_agents_clock_decides_which_tokens_are_listed_as_expired() {
-    const DAY: Duration = Duration::from_secs(86_400);
+    const DAY: Duration = Duration::from_hours(24);
     let key = OperatorKey::generate().unwrap();
     let known = Snapshot::new(vec![key.public_key()], Vec::new());
     let mut token = NewToken::generate("web", ["discovery"]).unwrap();

@@ -365,7 +365,7 @@ fn the_local_clock_cannot_waive_the_check_before_a_policy_is_deleted() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, key.to_secret_text()).unwrap();
     let known = Snapshot::new(vec![key.public_key()], Vec::new());
-    let yesterday = SystemTime::now() - Duration::from_secs(86_400);
+    let yesterday = SystemTime::now() - Duration::from_hours(24);
     let all = Rules::default().with(Kind::Key, Scope::Prefix, "", Grant::Write);
     let limit = Rules::default().with(Kind::Key, Scope::Prefix, "secret/", Grant::Deny);
     let mut token = NewToken::generate("web", ["all", "limit"]).unwrap();

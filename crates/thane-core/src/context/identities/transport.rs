@@ -369,10 +369,7 @@ impl Context {
                 .identities
                 .as_mut()
                 .and_then(|it| it.waiting.get_mut(&(name.clone(), to)));
-            for packet in waiting
-                .map(|waiting| std::mem::take(&mut waiting.packets))
-                .unwrap_or_default()
-            {
+            for packet in waiting.map_or_default(|waiting| std::mem::take(&mut waiting.packets)) {
                 self.send_with_keys(to, keys, packet);
             }
         }

@@ -612,10 +612,7 @@ impl Cells {
         answer: Result<Bytes, CallError>,
     ) {
         self.forget(caller, &call);
-        let took = call
-            .sent
-            .map(|placed| cx.now().since(placed.at))
-            .unwrap_or_default();
+        let took = call.sent.map_or_default(|placed| cx.now().since(placed.at));
         self.report(cx, caller, answer, took);
     }
 

@@ -239,8 +239,7 @@ impl Cells {
 
         // A summary of that age shows that an earlier run, or another member, has already waited
         // for other cells to make contact.
-        let has_listened = uptime.max(listing.map(|listing| listing.age).unwrap_or_default())
-            >= LISTEN_TIME
+        let has_listened = uptime.max(listing.map_or_default(|listing| listing.age)) >= LISTEN_TIME
             && now >= readiness.expects_fleet_until;
         cx.fleet().has_listened |= has_listened || readiness.has_seen_fleet;
         let is_only_cell = has_listened && !cx.fleet().has_met_other_cell && !cx.misses_seeds();

@@ -64,8 +64,7 @@ impl AntiEntropy {
     /// How long other replicas have differed although nothing was written.
     pub(super) fn differs(&self, now: Time) -> Duration {
         self.differs
-            .map(|since| now.since(since.max(self.last_change)))
-            .unwrap_or_default()
+            .map_or_default(|since| now.since(since.max(self.last_change)))
     }
 }
 

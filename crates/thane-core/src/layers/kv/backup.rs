@@ -211,8 +211,7 @@ impl View {
         let contents = self.read();
         contents
             .find(key)
-            .map(|key| save_writes(&contents, key, value.bytes()))
-            .unwrap_or_default()
+            .map_or_default(|key| save_writes(&contents, key, value.bytes()))
     }
 }
 

@@ -88,15 +88,14 @@ impl Contents {
 
     /// See [`Key::loose`].
     pub(crate) fn loose(&self, key: &str) -> Cow<'_, [Write]> {
-        self.keys.find(key).map(Key::loose).unwrap_or_default()
+        self.keys.find(key).map_or_default(Key::loose)
     }
 
     /// See [`Key::writes_around`].
     pub(crate) fn writes_around(&self, key: &str, writer: u64) -> Cow<'_, [Write]> {
         self.keys
             .find(key)
-            .map(|key| key.writes_around(writer))
-            .unwrap_or_default()
+            .map_or_default(|key| key.writes_around(writer))
     }
 
     pub(crate) fn dots(&self, key: &str) -> Vec<Dot> {

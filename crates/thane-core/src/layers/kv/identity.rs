@@ -47,7 +47,7 @@ const FINGERPRINTS_MAX: usize = 1 << 15;
 /// Maximum number of daily [trims](Identity::trim) that a fingerprint survives.
 const FINGERPRINT_TRIMS_MAX: u32 = 14;
 /// Minimum time between two trims.
-const TRIM_INTERVAL: Duration = Duration::from_secs(86_400);
+const TRIM_INTERVAL: Duration = Duration::from_hours(24);
 /// The number of local fingerprints in each comparison.
 const SAMPLE: usize = 6;
 /// The number of replicas that must match before the correction of counters is complete.

@@ -34,7 +34,7 @@ pub const WRITERS_MAX: usize = 1 << 21;
 pub const OVERFLOW_MAX: usize = 2 * KEYS_MAX;
 /// How long Thane 0.1.1 keeps a writer that has no live writes.
 #[deprecated(note = "the store never forgets a writer")]
-pub const RETENTION: Duration = Duration::from_secs(14 * 86_400);
+pub const RETENTION: Duration = Duration::from_hours(14 * 24);
 /// Maximum number of periods of uninterrupted operation that Thane 0.1.1 tracks.
 #[deprecated(note = "the store never forgets a writer")]
 pub const BRANCHES_MAX: usize = 32;

@@ -32,7 +32,7 @@ const IMPORTS_MAX: usize = 256;
 
 /// Minimum remaining lease of a restored summary. Every live cell renews its summary within this
 /// time.
-const RESTORED_SUMMARY_MIN: Duration = Duration::from_secs(86_400);
+const RESTORED_SUMMARY_MIN: Duration = Duration::from_hours(24);
 
 /// The members that replicate a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -393,10 +393,7 @@ impl Contents {
     }
 
     fn has_room(&self, record: &Record, replaced: Option<&Record>, source: Source) -> bool {
-        let freed = replaced
-            .filter(|it| is_grant(it))
-            .map(Usage::of)
-            .unwrap_or_default();
+        let freed = replaced.filter(|it| is_grant(it)).map_or_default(Usage::of);
         let factor = if source == Source::Peer {
             PEER_FACTOR
         } else {

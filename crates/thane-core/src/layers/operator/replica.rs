@@ -49,7 +49,7 @@ const EXEMPT_PERIODS: usize = 60;
 const LOADED_CHECK: Duration = Duration::from_millis(100);
 /// How long a replica keeps the history of an earlier release. If that peer is still there, the
 /// replica copies it again.
-const HISTORY_TIME: Duration = Duration::from_secs(24 * 3600);
+const HISTORY_TIME: Duration = Duration::from_hours(24);
 /// The checkpoints of all parts that arrive within this time share one log line.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 

@@ -444,9 +444,7 @@ impl Replica {
         theirs: Summary,
     ) {
         let known = contents.owner(owner);
-        let (seen, digest) = known
-            .map(|known| (known.seen(), known.digest()))
-            .unwrap_or_default();
+        let (seen, digest) = known.map_or_default(|known| (known.seen(), known.digest()));
         if digest == theirs.digest && seen >= theirs.seen {
             return;
         }
@@ -467,8 +465,7 @@ impl Replica {
         let former = session
             .copying
             .remove(owner)
-            .map(|copying| copying.arrived)
-            .unwrap_or_default();
+            .map_or_default(|copying| copying.arrived);
         let arrived = former
             .into_iter()
             .filter(|(dot, _)| missing.remove(dot))

@@ -189,9 +189,9 @@ impl Contents {
                 .map(|id| (Arc::clone(id), owner.dot(id)))
                 .collect_set()
         };
-        let before = self.owner(name).map(dots).unwrap_or_default();
+        let before = self.owner(name).map_or_default(dots);
         self.change(name, |owner| owner.merge(theirs, changes));
-        let after = self.owner(name).map(dots).unwrap_or_default();
+        let after = self.owner(name).map_or_default(dots);
         for (id, _) in before.symmetric_difference(&after) {
             self.record_changed(name, id);
         }

@@ -277,12 +277,9 @@ impl Topics {
             self.caught_up_on_stream(cx);
             return None;
         }
-        let mut answer = received
-            .digests
-            .map(|theirs| {
-                self.overview(cx, theirs, received.has_more && received.batches.is_empty())
-            })
-            .unwrap_or_default();
+        let mut answer = received.digests.map_or_default(|theirs| {
+            self.overview(cx, theirs, received.has_more && received.batches.is_empty())
+        });
         for definition in &received.definitions {
             // An empty topic has digest 0.
             let id = definition.id();

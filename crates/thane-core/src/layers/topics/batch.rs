@@ -466,7 +466,7 @@ impl MessageBatch {
 
     /// The digest by which the publisher's next batch refers to this batch.
     pub(crate) fn digest(&self) -> Bytes {
-        let body = parts(&self.whole).map(|(body, _)| body).unwrap_or_default();
+        let body = parts(&self.whole).map_or_default(|(body, _)| body);
         Bytes::copy_from_slice(&sha256::<DIGEST_BYTES>(body))
     }
 }

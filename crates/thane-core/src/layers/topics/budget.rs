@@ -134,7 +134,7 @@ impl Topics {
         restoring: Option<Arc<str>>,
     ) {
         let own = cx.own_name();
-        let voters = self.card().map(|card| card.voters).unwrap_or_default();
+        let voters = self.card().map_or_default(|card| card.voters);
         let others = voters.iter().filter(|voter| ***voter != *own);
         let others: Vec<_> = others.map(|voter| Arc::from(&**voter)).collect();
         let pins = Pins {

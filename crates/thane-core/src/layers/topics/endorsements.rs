@@ -275,7 +275,7 @@ impl Topics {
             .find(|it| it.key == claim.key);
         [
             Packet::claim(claim),
-            endorsement.map(wire::encode).unwrap_or_default(),
+            endorsement.map_or_default(wire::encode),
         ]
         .concat()
     }

@@ -288,7 +288,7 @@ impl Topics {
         let topic = self.by_id.get(&definition.id());
         let differs = topic
             .and_then(|topic| Some(now.since(topic.differs?.max(topic.last_arrival)).as_secs()));
-        let (messages, bytes, waiting) = topic.map(|topic| topic.log.held()).unwrap_or_default();
+        let (messages, bytes, waiting) = topic.map_or_default(|topic| topic.log.held());
         Summary {
             name: definition.name.clone(),
             by: definition.by.clone(),

@@ -63,7 +63,7 @@ impl Drawn {
             seeds[1],
             &member,
             self.number(),
-            Some(&before).filter(|_| !is_first),
+            (!is_first).then_some(&before),
         )
         .unwrap()
         .claim

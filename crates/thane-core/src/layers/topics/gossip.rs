@@ -442,7 +442,7 @@ impl Topics {
     pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
         let room = cx.room();
         // Voters already have the batches that the authority has sequenced.
-        let voters = self.card().map(|card| card.voters).unwrap_or_default();
+        let voters = self.card().map_or_default(|card| card.voters);
         let header = Packet::bundle(&cx.own_name());
         let copies = self.rumors.fair_round(
             cx,

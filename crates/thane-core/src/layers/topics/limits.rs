@@ -38,7 +38,7 @@ pub const ENDED_PUBLISHERS_MIN: usize = 256;
 /// everywhere.
 pub const ERAS_KEPT: u32 = 8;
 /// Minimum length of an era.
-pub const ERA: Duration = Duration::from_secs(6 * 3600);
+pub const ERA: Duration = Duration::from_hours(6);
 /// Minimum length of an era while [`SENDERS_MAX`] publishers have ended.
 pub const ERA_CROWDED: Duration = Duration::from_secs(600);
 /// Maximum number of a topic's batches that can wait for dependencies. Any more are dropped, and

@@ -680,7 +680,7 @@ impl Log {
             .get(sender)
             .and_then(|publisher| publisher.batches.range(..first).next_back());
         let before = before.filter(|(_, it)| it.batch.numbers().end == first);
-        before.map(|(_, it)| it.batch.digest()).unwrap_or_default()
+        before.map_or_default(|(_, it)| it.batch.digest())
     }
 
     /// The causal dependencies of the next message: the latest messages that nothing else depends

@@ -106,9 +106,7 @@ impl Topics {
             .by_id
             .get(&batch.id.topic)
             .filter(|_| sender.group().is_none());
-        let others = topic
-            .map(|topic| topic.log.conflicts_with(batch))
-            .unwrap_or_default();
+        let others = topic.map_or_default(|topic| topic.log.conflicts_with(batch));
         // An identical duplicate does not need its signature checked.
         if others.is_empty() || self.proof(cx, batch) != Signed::Yes {
             return;

@@ -85,7 +85,7 @@ impl Default for Keep {
         Self {
             messages: 10_000,
             bytes: 16 << 20,
-            age: Duration::from_secs(24 * 3600),
+            age: Duration::from_hours(24),
         }
     }
 }

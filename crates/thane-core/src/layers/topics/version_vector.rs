@@ -163,9 +163,7 @@ impl VersionVector {
             .publishers
             .iter()
             .rposition(|(other, _)| *other == hash);
-        let mut numbers = at
-            .map(|at| self.publishers.remove(at).1)
-            .unwrap_or_default();
+        let mut numbers = at.map_or_default(|at| self.publishers.remove(at).1);
         read.for_each(|range| numbers.add(range));
         if self.publishers.len() >= Self::capacity(self.era) {
             self.publishers.remove(0);

@@ -583,8 +583,7 @@ impl AntiEntropy {
         layers
             .raft_log()
             .or_else(|| self.raft_log(cx, layers))
-            .map(|log| log.voters)
-            .unwrap_or_default()
+            .map_or_default(|log| log.voters)
     }
 }
 

@@ -156,8 +156,7 @@ pub(in crate::node) fn active_voters(cx: &Context, layers: &Layers) -> Vec<Strin
     layers
         .raft_log()
         .filter(|log| has_live_voter(cx, log))
-        .map(|log| log.voters)
-        .unwrap_or_default()
+        .map_or_default(|log| log.voters)
 }
 
 pub(super) fn has_quorum(cx: &Context, log: &RaftLog) -> bool {

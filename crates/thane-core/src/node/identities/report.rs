@@ -157,8 +157,7 @@ impl Node {
         self.cx
             .identities
             .as_ref()
-            .map(|identities| identities.counters)
-            .unwrap_or_default()
+            .map_or_default(|identities| identities.counters)
     }
 
     /// Returns the identities of all members, or `None` if identities are off.

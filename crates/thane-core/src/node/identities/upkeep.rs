@@ -33,8 +33,8 @@ const CROWD_INTERVALS: u32 = 5;
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// The age at which datagram keys are replaced, and the age at which they are dropped even without
 /// a replacement.
-const KEYS_RENEWED: Duration = Duration::from_secs(24 * 3600);
-const KEYS_EXPIRED: Duration = Duration::from_secs(25 * 3600);
+const KEYS_RENEWED: Duration = Duration::from_hours(24);
+const KEYS_EXPIRED: Duration = Duration::from_hours(25);
 /// Minimum time between two state exchanges for missing signatures. One exchange usually brings all
 /// of the signatures.
 const REPAIR_GAP: Duration = Duration::from_secs(1);

@@ -23,7 +23,7 @@ use crate::util::time::Time;
 const LOST_INTERVALS: u32 = 4;
 /// Time after which a lost member is retried even less often. Retries never stop, since a partition
 /// can last indefinitely.
-const LONG_LOST_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
+const LONG_LOST_TIME: Duration = Duration::from_hours(30 * 24);
 /// The additional factor by which retries slow down for a long-lost member.
 const LONG_LOST_RARITY: usize = 16;
 /// Maximum number of lost members that a node pings per tick.

@@ -52,7 +52,7 @@ const ALIAS_LIFETIME: Duration = Duration::from_secs(600);
 const CELL_PERIOD: Duration = Duration::from_secs(60);
 /// The same while a subscription connects this member to the fleet. Each visit costs two handshakes
 /// with every seed.
-const SUBSCRIBER_PERIOD: Duration = Duration::from_secs(1200);
+const SUBSCRIBER_PERIOD: Duration = Duration::from_mins(20);
 /// Maximum number of seed addresses remembered.
 pub(in crate::node) const PLACES_MAX: usize = 256;
 

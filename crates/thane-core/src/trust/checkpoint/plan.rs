@@ -17,7 +17,7 @@ use crate::trust::signature::PublicKey;
 
 /// The usual distance between the horizon and the present. Every record has this long to reach the
 /// signer.
-pub const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const RETENTION: Duration = Duration::from_hours(7 * 24);
 /// The horizon never passes this many of the newest records. A replica that has been isolated
 /// therefore cannot pass judgment on the time that it has missed, and a clock that has just jumped
 /// ahead cannot expire tokens.

@@ -326,7 +326,7 @@ fn file_only_settings_are_applied() {
     let mut config = thane::Config::lan("x", "127.0.0.1:1".parse().unwrap());
     found.tuning.apply(&mut config);
     assert_eq!(config.reconnect_interval, Duration::from_secs(2));
-    assert_eq!(config.reconnect_timeout, Duration::from_secs(3 * 3600));
+    assert_eq!(config.reconnect_timeout, Duration::from_hours(3));
     assert_eq!(config.tombstone_timeout, Duration::from_secs(240));
     assert_eq!(config.dead_node_reclaim_time, Duration::from_secs(7));
     assert_eq!(

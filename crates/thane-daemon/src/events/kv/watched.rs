@@ -356,7 +356,7 @@ impl Follower {
         } else {
             false
         };
-        let mut unlisted = record.map(|record| record.keys()).unwrap_or_default();
+        let mut unlisted = record.map_or_default(|record| record.keys());
         loop {
             let update = watch.next().await.ok()?;
             let is_complete = matches!(update, PairUpdate::Complete);

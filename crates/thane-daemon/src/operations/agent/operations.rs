@@ -181,11 +181,7 @@ impl Operation for ReadMetrics {
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Value, Error> {
-        Ok(cx
-            .backend
-            .metrics()
-            .map(Metrics::summary)
-            .unwrap_or_default())
+        Ok(cx.backend.metrics().map_or_default(Metrics::summary))
     }
 }
 

@@ -28,8 +28,7 @@ pub(super) fn counters(node: &Node) -> impl Iterator<Item = (&'static str, u64)>
 pub(super) fn trusted_keys(node: &Node) -> String {
     let keys = node
         .access()
-        .map(|access| access.snapshot().keys().to_vec())
-        .unwrap_or_default();
+        .map_or_default(|access| access.snapshot().keys().to_vec());
     keys.iter()
         .map(ToString::to_string)
         .collect::<Vec<_>>()

@@ -21,7 +21,7 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         (&mut diagnosis.replica_operator, replicas.operator),
         (&mut diagnosis.replica_cells, replicas.cells),
     ] {
-        *replica = freshness.map(with_freshness).unwrap_or_default();
+        *replica = freshness.map_or_default(with_freshness);
     }
     for store in &replicas.stores {
         let mut replica = with_freshness(store.freshness);

@@ -262,7 +262,7 @@ impl Reports {
             // The leader's figure is that of the lost disk, or from before the voter stopped.
             let has_stopped = status.is_some_and(|it| it.problem.is_some() && it.decided == 0);
             let behind = behind.filter(|_| !has_stopped && problem.as_deref() != Some(NEW_DISK));
-            let of = |number: fn(&VoterStatus) -> u64| status.map(number).unwrap_or_default();
+            let of = |number: fn(&VoterStatus) -> u64| status.map_or_default(number);
             OrderVoter {
                 group: group.into(),
                 member: name.clone(),

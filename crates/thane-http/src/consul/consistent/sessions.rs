@@ -30,7 +30,7 @@ const MEMBER_CHECK: &str = "serfHealth";
 /// Consul expires a session after twice its TTL, and clients rely on that.
 const LEASE: u64 = 2;
 /// The minimum and maximum TTL.
-const TTLS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(24 * 3600)];
+const TTLS: [Duration; 2] = [Duration::from_secs(10), Duration::from_hours(24)];
 const LOCK_DELAY: Duration = Duration::from_secs(15);
 
 pub(super) fn routes() -> Router<Api> {

@@ -127,7 +127,7 @@ impl DnsDocument {
     pub(super) fn of(definition: &Definition) -> Self {
         let nanos = definition.dns_ttl.map(signed_nanoseconds);
         Self {
-            ttl: nanos.map(duration::format).unwrap_or_default(),
+            ttl: nanos.map_or_default(duration::format),
         }
     }
 }
@@ -166,10 +166,8 @@ impl QueryDocument {
         Self {
             id: query.id,
             name,
-            session: session
-                .map(|session| session.to_string())
-                .unwrap_or_default(),
-            token: token_hash.map(|_| HIDDEN.to_owned()).unwrap_or_default(),
+            session: session.map_or_default(|session| session.to_string()),
+            token: token_hash.map_or_default(|_| HIDDEN.to_owned()),
             template: template.unwrap_or_default(),
             service: ServiceDocument {
                 service: service.name,

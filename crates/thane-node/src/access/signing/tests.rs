@@ -18,7 +18,7 @@ impl Bench {
             "thane-operator-private-key-1:AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE="
                 .parse()
                 .unwrap();
-        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
+        let now = SystemTime::UNIX_EPOCH + Duration::from_hours(500_000);
         Self {
             trusted: vec![key.public_key()],
             key,

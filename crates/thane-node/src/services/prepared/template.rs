@@ -39,8 +39,7 @@ impl Expander {
         let groups = self
             .pattern
             .as_ref()
-            .map(|pattern| pattern.groups(name))
-            .unwrap_or_default();
+            .map_or_default(|pattern| pattern.groups(name));
         let variables = Variables {
             full: name,
             prefix: &definition.name,

@@ -223,8 +223,7 @@ pub(super) fn reason(error: &io::Error) -> String {
     let mut characters = text.chars();
     characters
         .next()
-        .map(|first| first.to_lowercase().chain(characters).collect())
-        .unwrap_or_default()
+        .map_or_default(|first| first.to_lowercase().chain(characters).collect())
 }
 
 #[cfg(test)]

@@ -65,10 +65,7 @@ impl Tls {
             })?;
             *cached = Some((Instant::now(), loaded));
         }
-        Ok(cached
-            .as_ref()
-            .map(|(_, loaded)| loaded.clone())
-            .unwrap_or_default())
+        Ok(cached.as_ref().map_or_default(|(_, loaded)| loaded.clone()))
     }
 }
 

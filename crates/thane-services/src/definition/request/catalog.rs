@@ -262,7 +262,7 @@ const CHECK: &[Field<external::ExternalCheck>] = &[
         let definition = read_definition(from, tree);
         if read.check.kind.is_empty() {
             let kind = KINDS.iter().find(|(key, _)| definition.contains_key(*key));
-            read.check.kind = kind.map(|(_, kind)| (*kind).to_owned()).unwrap_or_default();
+            read.check.kind = kind.map_or_default(|(_, kind)| (*kind).to_owned());
         }
         if !definition.is_empty() {
             read.definition = Json::Object(definition).to_string();

@@ -265,9 +265,7 @@ fn over_time(
         }
     }
     let first = studies.first().and_then(|(_, study)| study.reports.first());
-    let faults = first
-        .map(|report| report.faults.as_slice())
-        .unwrap_or_default();
+    let faults = first.map_or_default(|report| report.faults.as_slice());
     let marks = faults.iter().take(MARKS_MAX);
     let marks = marks
         .map(|fault| Mark {

@@ -82,7 +82,7 @@ pub(super) fn lanes(report: &Report) -> Option<Lanes> {
     let more = order.len().saturating_sub(LANES_MAX);
     order.truncate(LANES_MAX);
     let lanes = order.iter().map(|name| {
-        let entries = by_lane.get(name).map(Vec::as_slice).unwrap_or_default();
+        let entries = by_lane.get(name).map_or_default(Vec::as_slice);
         let is_own = *name == timeline.member;
         lane(name, is_own, entries, from, until)
     });

@@ -6,7 +6,7 @@ use super::number::{is_missing, is_name};
 
 /// The cell separators, in order of precedence. If a file uses semicolons or tabs, its commas
 /// belong to numbers and names. Spaces are the last resort.
-const SEPARATORS: [u8; 4] = [b'\t', b';', b',', b' '];
+const SEPARATORS: [u8; 4] = *b"\t;, ";
 /// The number of lines from which the separator is guessed.
 const SAMPLE_LINES: usize = 20;
 

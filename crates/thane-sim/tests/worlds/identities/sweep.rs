@@ -165,8 +165,7 @@ impl Run {
         let knows_keys = |node: &Node| {
             let members = node
                 .identity_report()
-                .map(|report| report.members)
-                .unwrap_or_default();
+                .map_or_default(|report| report.members);
             members.iter().zip(&self.cluster.identities).all(|(member, identity)| {
                 matches!(member.standing, Standing::Valid { key, .. } if key == identity.credential().key())
             })

@@ -9,7 +9,7 @@ use thane_sim::{Crash, Quality, SimRng};
 
 use super::{Cluster, edit, lossy, seeds};
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 const YEAR_MS: i64 = 365 * 86_400_000;
 const COUNTER: &str = "hits";
 

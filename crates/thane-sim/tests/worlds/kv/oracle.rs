@@ -30,7 +30,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(40);
 /// The number of overwritten values that a write keeps from returning.
 const ANCESTORS_MAX: usize = 4;
-const MONTH: Duration = Duration::from_secs(30 * 86_400);
+const MONTH: Duration = Duration::from_hours(30 * 24);
 
 /// A planted bug that the oracle must catch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

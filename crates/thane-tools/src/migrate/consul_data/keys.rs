@@ -210,11 +210,7 @@ impl Target for KeyTarget {
                     "Run 'thane doctor'.",
                 ));
             }
-            request.after = page
-                .keys
-                .last()
-                .map(|key| key.entry.key.clone())
-                .unwrap_or_default();
+            request.after = page.keys.last().map_or_default(|key| key.entry.key.clone());
             keys.extend(page.keys.into_iter().map(|ExportedKey { entry, flags }| {
                 let value = match entry.value {
                     KeyValue::Value(value) => value,

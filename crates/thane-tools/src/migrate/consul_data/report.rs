@@ -105,8 +105,7 @@ impl Section {
             .map(|(label, outcome)| {
                 let reason = outcome
                     .problem()
-                    .map(|reason| format!(": {reason}"))
-                    .unwrap_or_default();
+                    .map_or_default(|reason| format!(": {reason}"));
                 format!("{}: {} {label:?}{reason}", outcome.column(), self.nouns.0)
             })
             .collect();

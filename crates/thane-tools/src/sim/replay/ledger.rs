@@ -142,8 +142,7 @@ impl View for Ledger {
     fn evidence(&self, name: &str) -> Vec<Evidence> {
         self.members
             .get(name)
-            .map(|known| known.evidence.clone())
-            .unwrap_or_default()
+            .map_or_default(|known| known.evidence.clone())
     }
 
     fn members(&self) -> Vec<Member> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use jiff::civil::{DateTime, Time as TimeOfDay};
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use thane::{Time, signed_nanoseconds};
 use thane_daemon::operations::explain::Clock;
 use thane_term::goflags::parse_duration;
@@ -14,7 +14,7 @@ use thane_term::goflags::parse_duration;
 #[derive(Debug)]
 pub(super) struct Clocks {
     started_unix_ns: i64,
-    started: Option<Zoned>,
+    started: Option<ZonedDateTime>,
     zone: TimeZone,
 }
 
@@ -68,10 +68,10 @@ impl Clocks {
     }
 }
 
-fn zoned(unix_ns: i64, zone: &TimeZone) -> Option<Zoned> {
+fn zoned(unix_ns: i64, zone: &TimeZone) -> Option<ZonedDateTime> {
     Timestamp::from_nanosecond(unix_ns.into())
         .ok()
-        .map(|at| at.to_zoned(zone.clone()))
+        .map(|at| at.to_zoned_datetime(zone.clone()))
 }
 
 /// Parses a time as an operator would write it or a replay prints it: a duration since the start, a
@@ -129,7 +129,7 @@ pub(super) fn until_next(text: &str, at: Time) -> Time {
 }
 
 fn in_zone(at: DateTime, clocks: &Clocks) -> anyhow::Result<Timestamp> {
-    let zoned = at.to_zoned(clocks.zone.clone())?;
+    let zoned = at.to_zoned_datetime(clocks.zone.clone())?;
     Ok(zoned.timestamp())
 }
 
@@ -140,8 +140,8 @@ fn with_zone(text: &str, clocks: &Clocks) -> Option<anyhow::Result<Timestamp>> {
     let date_time: DateTime = date_time.parse().ok()?;
     // When daylight saving time ends, the same hour occurs twice, with different abbreviations.
     let both = [
-        clocks.zone.to_ambiguous_zoned(date_time).earlier(),
-        clocks.zone.to_ambiguous_zoned(date_time).later(),
+        clocks.zone.to_ambiguous_zoned_datetime(date_time).earlier(),
+        clocks.zone.to_ambiguous_zoned_datetime(date_time).later(),
     ];
     let own = both
         .into_iter()
@@ -150,7 +150,7 @@ fn with_zone(text: &str, clocks: &Clocks) -> Option<anyhow::Result<Timestamp>> {
     let found = own
         .or_else(|| {
             date_time
-                .to_zoned(TimeZone::UTC)
+                .to_zoned_datetime(TimeZone::UTC)
                 .ok()
                 .filter(|_| name == "UTC")
         })

@@ -480,8 +480,7 @@ fn of_others(happening: &Happening) -> Option<(&'static str, Option<&str>, Strin
             };
             let by = by
                 .as_ref()
-                .map(|by| format!(", according to {by}"))
-                .unwrap_or_default();
+                .map_or_default(|by| format!(", according to {by}"));
             (
                 "heard",
                 Some(member),

@@ -314,9 +314,8 @@ impl Cells {
 
     fn take_waiters(&mut self, stream: StreamId) -> BTreeSet<Caller> {
         let connection = self.outbound.connections.get_mut(&stream);
-        let waiters = connection
-            .map(|connection| std::mem::take(&mut connection.waiters))
-            .unwrap_or_default();
+        let waiters =
+            connection.map_or_default(|connection| std::mem::take(&mut connection.waiters));
         for caller in &waiters {
             if let Some(call) = self.outbound.calls.get_mut(caller) {
                 call.round.awaited.retain(|awaited| *awaited != stream);

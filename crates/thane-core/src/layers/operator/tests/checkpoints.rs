@@ -466,7 +466,7 @@ fn an_older_initiator_delivers_its_history_only_once() {
     };
     assert_eq!([count_requests(), count_requests()], [3, 1]);
     assert_eq!(held(&view), [token("a", 1, None), token("new", 20, None)]);
-    node.handle_timeout(Time::ZERO + std::time::Duration::from_secs(25 * 3600));
+    node.handle_timeout(Time::ZERO + std::time::Duration::from_hours(25));
     assert!(view.read().history.is_none());
 }
 

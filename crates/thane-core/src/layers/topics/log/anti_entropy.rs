@@ -136,8 +136,7 @@ impl Log {
             let ours = self
                 .senders
                 .get(sender)
-                .map(|publisher| publisher.known.clone())
-                .unwrap_or_default();
+                .map_or_default(|publisher| publisher.known.clone());
             for range in numbers.without(&ours) {
                 let gone = range.start..range.end.min(*retained_from);
                 if !gone.is_empty() {

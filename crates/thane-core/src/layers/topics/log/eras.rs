@@ -407,8 +407,7 @@ impl Log {
             let known = self
                 .senders
                 .remove(sender)
-                .map(|publisher| publisher.known)
-                .unwrap_or_default();
+                .map_or_default(|publisher| publisher.known);
             self.remember_forgotten(sender, &known);
             self.eras.unshared.remove(sender);
             self.changed(sender);

@@ -28,7 +28,7 @@ const LOOKUP_GAP: Duration = Duration::from_millis(100);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(600);
 /// On an agent without checks, that time doubles up to this limit. A session can then only be bound to
 /// a check that was removed, which becomes less likely as the news of the removal spreads.
-const LOOKUP_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
+const LOOKUP_INTERVAL_MAX: Duration = Duration::from_hours(24);
 const TELL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns a check of the session that has been critical or missing since `mark`. Only the

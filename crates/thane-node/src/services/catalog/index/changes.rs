@@ -152,8 +152,7 @@ impl Index {
         let own_checks = self
             .nodes
             .get(&key)
-            .map(|node| node.checks[1..].to_vec())
-            .unwrap_or_default();
+            .map_or_default(|node| node.checks[1..].to_vec());
         let is_live = member.status.is_live();
         let (health, output) = if is_live && !self.doubts.silent.contains(&member.name) {
             (Health::Passing, "Agent alive and reachable")

@@ -13,7 +13,7 @@ use thane::access::{
 };
 use thane_api::policy_file::{self, PolicyFile};
 
-use super::{ANONYMOUS_SECRET, ConsulAcl, ConsulToken, Identity, MANAGEMENT_POLICY, unix_ms};
+use super::{ANONYMOUS_SECRET, ConsulAcl, ConsulToken, Identity, MANAGEMENT_POLICY};
 use crate::migrate::consul_data::copier::{Source, Unusable};
 use crate::migrate::consul_data::report::note_about;
 
@@ -175,8 +175,9 @@ impl<'a> Translation<'a> {
             expires.map_err(|error| anyhow!("its expiration time is invalid: {error}"))?;
         // Some releases write Go's zero time for a token that never expires.
         let expires = expires.filter(|time| *time > Timestamp::UNIX_EPOCH);
-        let expires = expires
-            .map(|time| SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms(time.into())));
+        let expires = expires.map(|time| {
+            SystemTime::UNIX_EPOCH + Duration::from_millis(time.as_millisecond().unsigned_abs())
+        });
         Ok(Token {
             name,
             policies: self.policies_of(token)?,

@@ -116,7 +116,7 @@ struct StandIn {
 impl Link for StandIn {
     async fn voters(&self) -> Option<Vec<String>> {
         let card = self.node.authority().await.ok()?;
-        Some(card.map(|card| card.voters).unwrap_or_default())
+        Some(card.map_or_default(|card| card.voters))
     }
 
     async fn call(&self, lane: Lane, voter: String, request: Bytes) -> Result<Bytes, CallError> {

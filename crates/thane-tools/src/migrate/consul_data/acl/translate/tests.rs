@@ -1,6 +1,7 @@
 use serde_json::{Value, json};
 use thane::access::Level::{self, Read, Write};
 
+use super::super::unix_ms;
 use super::*;
 
 const SECRET: &str = "7f0c3b52-0000-4000-8000-1d6e2a9b4c11";
