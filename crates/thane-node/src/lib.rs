@@ -162,6 +162,8 @@ pub use thane_core::failures;
 /// Human-readable descriptions of the causes of events.
 #[doc(hidden)]
 pub mod describe {
+    #[doc(hidden)]
+    pub use thane_core::describe::is_printable;
     pub use thane_core::describe::{Telling, span};
 }
 

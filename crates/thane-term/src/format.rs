@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use serde::Serialize;
+use thane::describe::is_printable;
 pub use thane::describe::span;
 
 /// Lists the first `most` names, and counts the rest.
@@ -53,19 +54,6 @@ fn push_escape(quoted: &mut String, c: char) {
         _ => write!(quoted, "\\U{code:08x}"),
     };
     written.expect("invariant: writing to a String cannot fail");
-}
-
-/// Whether `c` is visible. This approximates Go's `unicode.IsPrint`, which uses a different Unicode
-/// version.
-fn is_printable(c: char) -> bool {
-    if c.is_ascii() {
-        return !c.is_ascii_control();
-    }
-    // Prepend a letter so that combining marks are not escaped. Only characters without a glyph
-    // should be.
-    !format!("a{c}")
-        .escape_debug()
-        .eq(['a'].into_iter().chain(c.escape_unicode()))
 }
 
 /// Escapes each character that could move a terminal's cursor, change its colors or hide text. Line
@@ -239,6 +227,7 @@ mod tests {
         for (text, shown) in [
             ("web-1", "web-1"),
             ("größe 日本", "größe 日本"),
+            ("हिंदी ชื่อ", "हिंदी ชื่อ"),
             ("a\tb\nc", "a\tb\nc"),
             ("\u{1b}[2Jx", "\\x1b[2Jx"),
             ("a\rb\u{9b}c\u{7f}", "a\\x0db\\u009bc\\x7f"),

@@ -2,11 +2,27 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
+
+use regex::Regex;
 
 use crate::api::event::{Cause, Path, ProbeFailure, Relay, TcpProbe};
 use crate::api::member::State;
 use crate::util::time::Time;
+
+/// Whether `c` is visible, by the rule of Go's `unicode.IsPrint`.
+///
+/// `escape_debug` is no substitute: it escapes combining marks, which many scripts need.
+#[doc(hidden)]
+pub fn is_printable(c: char) -> bool {
+    static VISIBLE: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"[\pL\pM\pN\pP\pS]").expect("the pattern is valid"));
+    if c.is_ascii() {
+        return !c.is_ascii_control();
+    }
+    VISIBLE.is_match(c.encode_utf8(&mut [0; char::MAX_LEN_UTF8]))
+}
 
 /// The context in which [`Cause::sentence`] describes a [`Cause`]. `Display` uses the default
 /// context.

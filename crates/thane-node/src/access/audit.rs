@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::describe::is_printable;
 use crate::sync::lock;
 
 /// Within this time, each client is logged once for each reason.
@@ -55,10 +56,22 @@ impl fmt::Display for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Address(address) => address.to_canonical().fmt(f),
-            Self::Member(name) => name.escape_debug().fmt(f),
+            Self::Member(name) => write_escaped(name, f),
             Self::Unknown => f.write_str("unknown"),
         }
     }
+}
+
+/// Escapes quotes and invisible characters, so that a name cannot pose as another log entry.
+fn write_escaped(name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    for c in name.chars() {
+        if !c.is_ascii() && is_printable(c) {
+            write!(f, "{c}")?;
+        } else {
+            write!(f, "{}", c.escape_debug())?;
+        }
+    }
+    Ok(())
 }
 
 /// Where a request comes from.
@@ -162,6 +175,13 @@ impl RefusalLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_name_keeps_its_script_and_stays_on_one_line() {
+        let shown = |name: &str| Client::Member(name.into()).to_string();
+        assert_eq!(shown("हिंदी"), "हिंदी");
+        assert_eq!(shown("a\n\"b\u{202e}"), r#"a\n\"b\u{202e}"#);
+    }
 
     #[test]
     fn each_client_is_logged_once_per_interval_up_to_a_limit() {
