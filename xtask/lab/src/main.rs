@@ -22,6 +22,9 @@ mod swarm;
 
 use anyhow::{Result, bail};
 use std::process::ExitCode;
+// Only enables features. Cargo would report it as an unused dependency.
+#[cfg(test)]
+use thane_features as _;
 use xtask::{Outcome, arguments, clients, process, serf};
 
 fn main() -> ExitCode {

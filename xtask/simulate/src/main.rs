@@ -21,6 +21,9 @@ mod world;
 
 use anyhow::{Result, bail};
 use std::process::ExitCode;
+// Only enables features. Cargo would report it as an unused dependency.
+#[cfg(test)]
+use thane_features as _;
 use xtask::{Outcome, arguments::Arguments};
 
 fn main() -> ExitCode {
