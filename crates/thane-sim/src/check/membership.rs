@@ -52,6 +52,29 @@ pub struct IncarnationsRise {
     remembered: Duration,
 }
 
+impl IncarnationsRise {
+    fn see_member(&mut self, at: Time, process: ProcessId, member: &Member) -> Result<(), String> {
+        let now = (member.incarnation, member.state, member.state_since);
+        let name = member.name.to_string();
+        let Some((held, state, since)) = self.held.insert((process, name), now) else {
+            return Ok(());
+        };
+        let forgettable = match state {
+            State::Forgotten => true,
+            // A clock may run up to 10% fast.
+            State::Dead | State::Left => at.since(since) >= self.remembered * 10 / 11,
+            State::Alive | State::Suspect => false,
+        };
+        if member.incarnation < held && !forgettable && member.state != State::Forgotten {
+            return Err(format!(
+                "incarnation of {} fell from {held} ({state} since {since}) to {} ({})",
+                member.name, member.incarnation, member.state
+            ));
+        }
+        Ok(())
+    }
+}
+
 impl Checker for IncarnationsRise {
     fn rule(&self) -> &'static str {
         "a member's incarnation never decreases at a node that still remembers the member"
@@ -63,25 +86,12 @@ impl Checker for IncarnationsRise {
             Observation::Stopped(_) => self.held.retain(|(holder, _), _| *holder != process),
             Observation::View(view) => {
                 for member in view {
-                    let now = (member.incarnation, member.state, member.state_since);
-                    let name = member.name.to_string();
-                    let Some((held, state, since)) = self.held.insert((process, name), now) else {
-                        continue;
-                    };
-                    let forgettable = match state {
-                        State::Forgotten => true,
-                        // A clock may run up to 10% fast.
-                        State::Dead | State::Left => at.since(since) >= self.remembered * 10 / 11,
-                        State::Alive | State::Suspect => false,
-                    };
-                    if member.incarnation < held && !forgettable && member.state != State::Forgotten
-                    {
-                        return Err(format!(
-                            "incarnation of {} fell from {held} ({state} since {since}) to {} ({})",
-                            member.name, member.incarnation, member.state
-                        ));
-                    }
+                    self.see_member(at, process, member)?;
                 }
+            }
+            // A member can depart and be pruned in one step, so that no view shows it as gone.
+            Observation::Told(Event::Reaped(change)) => {
+                self.see_member(at, process, &change.member)?;
             }
             _ => {}
         }

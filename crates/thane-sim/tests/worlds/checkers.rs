@@ -141,6 +141,15 @@ fn an_incarnation_that_falls_is_caught() {
     );
 }
 
+/// In this run, forged messages make a member leave and prune it in one step. It returns with its
+/// true incarnation after the detector has forgotten it.
+#[test]
+fn a_pruned_member_may_return_with_a_lower_incarnation() {
+    if let Err(failure) = Scenario::draw(1_022_423_015_448).run() {
+        panic!("{failure}");
+    }
+}
+
 #[test]
 fn a_lamport_clock_that_falls_is_caught() {
     for clock in 0..3 {
