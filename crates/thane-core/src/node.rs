@@ -777,6 +777,7 @@ impl Node {
     /// debug builds, checks the invariants.
     pub(crate) fn settle(&mut self) {
         self.settle_identities();
+        self.release_held_events();
         self.finish_broadcasts_if_alone();
         loop {
             for name in std::mem::take(&mut self.cx.gone) {

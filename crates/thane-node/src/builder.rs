@@ -89,6 +89,8 @@ pub struct Builder {
     keep: Option<Keep>,
     has_typed_errors: bool,
     join_timeout: Option<Duration>,
+    /// Whether the first join is known to skip earlier user events.
+    skips_earlier_events: bool,
     built_in: BuiltIn,
     own_thread: bool,
     host: Host,
@@ -271,6 +273,14 @@ impl Builder {
     #[doc(hidden)]
     pub fn expect_seeds(mut self, names: Vec<String>) -> Self {
         self.expected_seeds = names;
+        self
+    }
+
+    /// Announces that the join of [`Builder::expect_join`] skips earlier user events, so that the node
+    /// also skips them if another member contacts it first.
+    #[doc(hidden)]
+    pub fn skip_earlier_events(mut self, on: bool) -> Self {
+        self.skips_earlier_events = on;
         self
     }
 
@@ -529,6 +539,8 @@ impl Builder {
         let record = self.record.take();
         let record_limit = self.record_limit;
         let seeds = std::mem::take(&mut self.seeds);
+        // A join through seeds never replays, but one that the application has announced might.
+        self.skips_earlier_events |= !seeds.is_empty() && self.join_timeout.is_none();
         let mut config = self.config(name, advertise, networks, sockets.addr.port())?;
         config.persist_keyring |= keyring.is_some();
         // Validate first, so that a failed start does not rename an earlier recording.

@@ -106,7 +106,7 @@ fn sf_692_live_a_member_without_a_snapshot_returns_and_handles_nothing_again() {
             &[&serf, &thane],
             &["first".to_owned(), "missed".to_owned()],
         );
-        // A returning member would receive any event that is still being gossiped.
+        // A returning Serf agent would receive any event that is still being gossiped.
         cluster.wait_until_told("event_queue", &[&serf, &thane]);
         for member in &members {
             member.start();
@@ -116,5 +116,34 @@ fn sf_692_live_a_member_without_a_snapshot_returns_and_handles_nothing_again() {
         for member in &members {
             wait_for_events(cluster, &[member], &["first".to_owned(), "last".to_owned()]);
         }
+    });
+}
+
+/// The cluster can find a returning member before the member's own join does.
+#[test]
+fn a_member_without_a_snapshot_handles_nothing_again_while_its_seeds_are_unavailable() {
+    with_cluster(Profile::Lan, |cluster| {
+        cluster.tolerate("Join failed: ");
+        let [serf, thane] = stayers(cluster);
+        let member = cluster.machine(Kind::Thane, "member");
+        let member = member.with("retry_join", vec!["exec=true"]).start();
+        let event = |name: &str| {
+            thane
+                .own_cli(&["event", "-coalesce=false", name])
+                .succeeded()
+        };
+        let all = [&serf, &thane, &member];
+        serf.join(&member);
+        cluster.wait_until_settled(&all);
+        event("first");
+        wait_for_events(cluster, &all, &["first".to_owned()]);
+
+        member.signal("TERM");
+        member.wait_for_end();
+        member.start();
+        serf.join(&member);
+        cluster.wait_until_all_alive(&all);
+        event("last");
+        wait_for_events(cluster, &all, &["first".to_owned(), "last".to_owned()]);
     });
 }

@@ -145,6 +145,7 @@ impl Node {
             ExtendedInput::ExpectJoin { timeout_ms } => {
                 self.expect_join(now, Duration::from_millis(timeout_ms));
             }
+            ExtendedInput::SkipEarlierEvents => self.skip_earlier_events(now),
             ExtendedInput::Log(command) => self.input(now, |node| node.command_log(command)),
             ExtendedInput::AllowCallers { connections } => self.allow_callers(now, connections),
             ExtendedInput::StreamProgress { stream } => {

@@ -48,11 +48,15 @@ pub enum ExtendedInput {
         /// The number of additional connections.
         connections: u32,
     },
+    /// The node's first join will skip earlier user events. They are then skipped even if another
+    /// member contacts this node first. A join with [`Replay::Old`](crate::Replay::Old) cancels this.
+    SkipEarlierEvents,
 }
 
 // Recordings contain these numbers, so they must never change.
 wire! {
-    enum ExtendedInput { 64 ExpectJoin { timeout_ms }, 65 StreamProgress { stream }, 66 LimitTopicMemory { bytes }, 67 Log(command), 68 AllowCallers { connections } }
+    enum ExtendedInput { 64 ExpectJoin { timeout_ms }, 65 StreamProgress { stream }, 66 LimitTopicMemory { bytes }, 67 Log(command), 68 AllowCallers { connections },
+        69 SkipEarlierEvents }
 }
 
 impl ExtendedInput {
@@ -70,6 +74,7 @@ impl ExtendedInput {
             Self::ExpectJoin { timeout_ms } => format!("expect a join within {timeout_ms} ms"),
             Self::StreamProgress { stream } => format!("stream {stream} is still sending"),
             Self::AllowCallers { connections } => format!("allow {connections} more callers"),
+            Self::SkipEarlierEvents => "skip the events from before the first join".to_owned(),
             Self::Log(command) => format!("Raft log: {command:?}"),
             Self::LimitTopicMemory { bytes } => format!("limit topics to {bytes} bytes"),
         }

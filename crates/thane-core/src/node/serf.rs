@@ -10,11 +10,13 @@
 //! | `conflict` | the vote on this node's name |
 //! | `keys` | cluster-wide key management |
 //! | `commands` | join, leave, force-leave, tags |
+//! | `first_join` | user events that arrive before the first join |
 //! | `rejoin` | finding the cluster again after a restart or a long partition |
 //! | `seeds` | finding the cluster by DNS names when no seed is a live member |
 
 pub(super) mod commands;
 pub(super) mod conflict;
+pub(super) mod first_join;
 pub(super) mod keys;
 pub(super) mod lost;
 pub(super) mod queries;
@@ -24,6 +26,7 @@ pub(super) mod seeds;
 pub(super) mod status;
 pub(super) mod user_events;
 
+use self::first_join::FirstJoin;
 use self::keys::PersistingTable;
 use self::lost::LostMembers;
 use self::queries::Queries;
@@ -38,6 +41,7 @@ pub(super) struct Serf {
     /// The Lamport clock for intents.
     pub(super) clock: LamportClock,
     pub(super) user_events: UserEvents,
+    pub(super) first_join: FirstJoin,
     pub(super) queries: Queries,
     pub(super) lost: LostMembers,
     /// Keyring changes that have been applied, and are waiting to be persisted before the response
@@ -51,6 +55,7 @@ impl Serf {
         Self {
             clock: LamportClock::new(),
             user_events: UserEvents::new(config.event_buffer_size as u64),
+            first_join: FirstJoin::default(),
             queries: Queries::new(config.query_buffer_size as u64),
             lost: LostMembers::default(),
             persisting: PersistingTable::new(),

@@ -45,6 +45,8 @@ pub struct Startup {
     pub identity: Option<(Identity, Mode)>,
     /// How long the layers wait for a join. See [`ExtendedInput::ExpectJoin`].
     pub join_timeout: Option<Duration>,
+    /// See [`ExtendedInput::SkipEarlierEvents`].
+    pub skips_earlier_events: bool,
     /// See [`ExtendedInput::LimitTopicMemory`]. The limit already applies while rows are restored.
     pub topic_memory: Option<u64>,
     layers: Vec<u8>,
@@ -82,6 +84,7 @@ impl Startup {
             operator_keys: Vec::new(),
             identity: None,
             join_timeout: None,
+            skips_earlier_events: false,
             topic_memory: None,
             layers,
             unix_ms,
@@ -140,6 +143,9 @@ impl Startup {
         {
             let timeout_ms = milliseconds(timeout);
             send(ExtendedInput::ExpectJoin { timeout_ms }.into())?;
+        }
+        if self.skips_earlier_events {
+            send(ExtendedInput::SkipEarlierEvents.into())?;
         }
         Ok(())
     }

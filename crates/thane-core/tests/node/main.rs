@@ -15,6 +15,7 @@ mod digests;
 mod dissemination;
 mod event_floods;
 mod event_history;
+mod first_join;
 mod habits;
 mod held;
 mod layers;

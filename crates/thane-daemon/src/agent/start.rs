@@ -456,7 +456,10 @@ async fn start_node(
                 .chain(&settings.retry_join.fixed),
         );
     }
-    if !(settings.start_join.is_empty() && settings.retry_join.is_empty()) {
+    let has_seeds = !(settings.start_join.is_empty() && settings.retry_join.is_empty());
+    let will_join = has_seeds || settings.discovery.is_some();
+    builder = builder.skip_earlier_events(will_join && !settings.replay_on_join);
+    if has_seeds {
         let seeds = [&settings.start_join.fixed[..], &settings.retry_join.fixed].concat();
         builder = builder.expect_join(JOIN_TIMEOUT).expect_seeds(seeds);
     } else if settings.discovery.is_some() {

@@ -6,7 +6,7 @@
     reason = "the signatures are those of `built_in.rs`"
 )]
 
-use thane_core::{Config, Seed};
+use thane_core::{Config, ExtendedInput, Seed, Time};
 
 use super::Builder;
 use crate::driver::events::Events;
@@ -40,6 +40,9 @@ impl Builder {
         let mut core = RecordedNode::new(self.host, config, seed, self.layers, recording)?;
         if self.has_typed_errors {
             core.use_typed_errors();
+        }
+        if self.skips_earlier_events {
+            core.handle(Time::ZERO, ExtendedInput::SkipEarlierEvents.into());
         }
         Ok(core)
     }

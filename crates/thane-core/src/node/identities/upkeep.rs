@@ -31,9 +31,11 @@ const QUIET_INTERVALS: u32 = 2;
 const CROWD_INTERVALS: u32 = 5;
 /// Time between two passes over all members.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
-/// The age at which datagram keys are replaced, and the age at which they are dropped even without
-/// a replacement.
+/// The age at which datagram keys are replaced. Stolen keys then open about a day of traffic, and each
+/// pair of members needs only one handshake a day.
 const KEYS_RENEWED: Duration = Duration::from_hours(24);
+/// The age at which they are dropped even without a replacement. The extra hour lets a failed handshake
+/// be retried while the old keys still carry probes.
 const KEYS_EXPIRED: Duration = Duration::from_hours(25);
 /// Minimum time between two state exchanges for missing signatures. One exchange usually brings all
 /// of the signatures.

@@ -287,6 +287,9 @@ impl Node {
         if self.cx.life != LifeState::Alive {
             return Err(CommandError::JoinAfterLeave);
         }
+        if replay == Replay::Old {
+            self.serf.first_join.allow_replay();
+        }
         let past = match replay {
             Replay::Ignore => Past::Declined {
                 has_cluster: self.cx.has_cluster,
@@ -392,8 +395,8 @@ impl Node {
         self.join_step(id);
     }
 
-    /// Returns whether a peer's events are history that a join in progress should skip. `part_of`
-    /// is the command that started the exchange, if any.
+    /// Returns whether a peer's events are history that a join should skip. `part_of` is the command
+    /// that started the exchange, if any.
     ///
     /// A join can keep running long after it has found the cluster, because another address does
     /// not respond. During that time, events in exchanges with members it has already found are not
@@ -421,6 +424,9 @@ impl Node {
             (names.peek().is_some() || self.cx.has_cluster) && names.all(|is_own| is_own);
         if is_familiar || self.rejoin.is_owed_events(&self.cx) {
             return false;
+        }
+        if self.serf.first_join.skips_history(&self.cx) {
+            return true;
         }
         self.ops.iter().any(|(id, op)| {
             let Stage::Joining(joining) = &op.stage else {
@@ -473,10 +479,8 @@ impl Node {
         }
     }
 
-    /// Returns whether a join in progress is skipping a cluster's history but does not yet know
-    /// where that history ends. Gossip can overtake the state exchange that would show it. A new
-    /// event dropped at this point arrives again, from other members or in the exchange that
-    /// follows the join.
+    /// Returns whether a join is skipping a cluster's history but does not yet know where that
+    /// history ends. Gossip can overtake the state exchange that would show it.
     pub(in crate::node) fn awaits_history(&self) -> bool {
         let waits = |op: &Op| {
             matches!(
@@ -491,9 +495,10 @@ impl Node {
                 })
             )
         };
-        !self.cx.has_cluster
-            && !self.rejoin.is_owed_events(&self.cx)
-            && self.ops.values().any(waits)
+        if self.cx.has_cluster || self.rejoin.is_owed_events(&self.cx) {
+            return false;
+        }
+        self.serf.first_join.is_imminent(&self.cx) || self.ops.values().any(waits)
     }
 
     /// Returns whether the peer belongs to this node's cluster: it lists a member that this node

@@ -69,7 +69,7 @@ impl Node {
                 (news && !can_wait).then_some(Queue::Intents)
             }
             SerfMessage::UserEvent(_) if self.awaits_history() => {
-                self.cx.counters.user_events_unwanted += 1;
+                self.serf.first_join.hold(&mut self.cx, payload, via);
                 None
             }
             SerfMessage::UserEvent(event) => {

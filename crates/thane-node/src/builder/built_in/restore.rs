@@ -92,6 +92,7 @@ impl Builder {
             }
         }
         startup.join_timeout = self.join_timeout;
+        startup.skips_earlier_events = self.skips_earlier_events;
         startup.operator_keys =
             Access::checked_keys(&settings.operator_keys).map_err(|_too_many| {
                 StartError::Config(vec![ConfigError {
