@@ -101,22 +101,32 @@ impl Flood {
     }
 }
 
+/// Checks that a cluster accepts `rate` events a second, and delivers them all.
+fn assert_sustains(members: usize, rate: usize) {
+    let mut flood = Flood::new(members);
+    flood.run(ms(3_000));
+    assert!(
+        flood.accepted >= 3 * rate + BURST / 2,
+        "{members} members accepted {}",
+        flood.accepted
+    );
+    for bench in &flood.net.nodes {
+        let queued = bench.node.stats().event_queue;
+        assert!(queued < BURST, "{queued} events wait to be forwarded");
+    }
+    flood.assert_complete();
+}
+
 #[test]
 fn full_size_events_reach_every_member_at_the_documented_rates() {
-    for (members, rate) in [(9, RATE_UP_TO_9), (40, RATE_UP_TO_99)] {
-        let mut flood = Flood::new(members);
-        flood.run(ms(3_000));
-        assert!(
-            flood.accepted >= 3 * rate + BURST / 2,
-            "{members} members accepted {}",
-            flood.accepted
-        );
-        for bench in &flood.net.nodes {
-            let queued = bench.node.stats().event_queue;
-            assert!(queued < BURST, "{queued} events wait to be forwarded");
-        }
-        flood.assert_complete();
-    }
+    assert_sustains(9, RATE_UP_TO_9);
+    assert_sustains(40, RATE_UP_TO_99);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
+fn the_lower_rate_holds_for_as_many_members_as_documented() {
+    assert_sustains(99, RATE_UP_TO_99);
 }
 
 #[test]

@@ -143,6 +143,25 @@ async fn joining_itself_makes_a_node_current_only_if_every_name_resolves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_node_with_seeds_skips_the_earlier_events_of_a_cluster_that_joins_it() {
+    let net = Network::new(1);
+    let a = builder(&net, "a").start().await.unwrap();
+    a.user_event("earlier", "", Coalesce::No).await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+
+    let with_seeds = builder(&net, "b").seeds(["unresolved"]);
+    // The announced join may still ask for a replay.
+    let undecided = builder(&net, "c").expect_join(Duration::from_secs(15));
+    for (builder, expected) in [(with_seeds, 0), (undecided, 1)] {
+        let node = builder.start().await.unwrap();
+        a.join([node.name()]).await.unwrap();
+        sleep(Duration::from_secs(60)).await;
+        let delivered = node.counters().await.user_events_delivered;
+        assert_eq!(delivered, expected, "at {}", node.name());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stopped_node_does_not_look_healthy() {
     let net = Network::new(1);
     let a = builder(&net, "a").start().await.unwrap();
