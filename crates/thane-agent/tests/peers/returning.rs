@@ -124,6 +124,7 @@ fn sf_692_live_a_member_without_a_snapshot_returns_and_handles_nothing_again() {
 fn a_member_without_a_snapshot_handles_nothing_again_while_its_seeds_are_unavailable() {
     with_cluster(Profile::Lan, |cluster| {
         cluster.tolerate("Join failed: ");
+        cluster.tolerate("printed no addresses");
         let [serf, thane] = stayers(cluster);
         let member = cluster.machine(Kind::Thane, "member");
         let member = member.with("retry_join", vec!["exec=true"]).start();
