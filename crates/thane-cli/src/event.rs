@@ -17,9 +17,9 @@ pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "event [flags] NAME [PAYLOAD]",
         "Send a user event to every member",
-        "Sends a user event to every member of the cluster. Members that were down receive the \
-         last 512 events when they return. Flags must come before the name: the argument after the \
-         name is the payload, even if it looks like a flag.",
+        "Sends a user event to every member of the cluster. Members that were down, and have \
+         not left, receive the last 512 events when they return. Flags must come before the name: \
+         the argument after the name is the payload, even if it looks like a flag.",
     ))))
     .flag_or(
         COALESCE,

@@ -542,7 +542,7 @@ impl Node {
             query_time: self.serf.queries.time(),
             membership_queue: self.cx.statements.len(),
             intent_queue: self.cx.intents.len(),
-            event_queue: self.cx.events.len(),
+            event_queue: self.cx.queued_events(),
             query_queue: self.cx.queries.len(),
             local_state_bytes: self.anti_entropy.local_state_bytes,
             encrypted: !self.cx.codec.config().keyring.is_empty(),
@@ -743,6 +743,7 @@ impl Node {
                     .user_events
                     .search_missing(&mut self.cx, may_compare);
             }
+            Timer::HeldEvents => self.release_held_events(),
             Timer::FetchEventHistory => self.fetch_history(),
             Timer::PushPullTick => self.push_pull_tick(),
             Timer::ExtraPushPull => self.extra_push_pull(),

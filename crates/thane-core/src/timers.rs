@@ -45,6 +45,8 @@ pub(crate) enum Timer {
     Receipts,
     /// Look for user events that did not arrive.
     MissingEvents,
+    /// Stop holding the user events that have arrived during a join.
+    HeldEvents,
     /// Fetch the user events that a join has left out.
     FetchEventHistory,
     /// Exchange full state with one member.

@@ -262,7 +262,8 @@ impl Builder {
     /// [`Builder::seeds`]. Topics, the store and the catalog then report
     /// [`Freshness::Loading`](crate::Freshness::Loading) from the start, rather than claiming to be
     /// current and empty. If the join fails or has not ended within `timeout`, they are stale until
-    /// the node reaches another member.
+    /// the node reaches another member. Events and queries wait for the join too, as they do for
+    /// seeds.
     pub fn expect_join(mut self, timeout: Duration) -> Self {
         self.join_timeout = Some(timeout);
         self
@@ -277,7 +278,7 @@ impl Builder {
     }
 
     /// Announces that the join of [`Builder::expect_join`] skips earlier user events, so that the node
-    /// also skips them if another member contacts it first.
+    /// also skips them if another member starts the first state exchange.
     #[doc(hidden)]
     pub fn skip_earlier_events(mut self, on: bool) -> Self {
         self.skips_earlier_events = on;

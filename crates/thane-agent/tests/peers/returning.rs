@@ -106,7 +106,7 @@ fn sf_692_live_a_member_without_a_snapshot_returns_and_handles_nothing_again() {
             &[&serf, &thane],
             &["first".to_owned(), "missed".to_owned()],
         );
-        // A returning Serf agent would receive any event that is still being gossiped.
+        // A returning member would receive any event that is still being gossiped.
         cluster.wait_until_told("event_queue", &[&serf, &thane]);
         for member in &members {
             member.start();

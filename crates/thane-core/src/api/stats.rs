@@ -25,7 +25,7 @@ pub struct Stats {
     pub membership_queue: usize,
     /// Intents waiting to be gossiped.
     pub intent_queue: usize,
-    /// User events waiting to be gossiped.
+    /// User events waiting to be gossiped, or for another member to confirm them.
     pub event_queue: usize,
     /// Queries waiting to be gossiped.
     pub query_queue: usize,

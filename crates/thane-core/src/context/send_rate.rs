@@ -124,6 +124,12 @@ impl Context {
         self.events.ours().max(self.receipts.unconfirmed())
     }
 
+    /// The number of user events that this node may still send again. Most events without a receipt are
+    /// in the gossip queue too, so the two counts are not added.
+    pub(crate) fn queued_events(&self) -> usize {
+        self.events.len().max(self.receipts.unconfirmed())
+    }
+
     /// Records that the event clock or the query clock advanced.
     pub(crate) fn clock_ran(&mut self, queue: Queue, steps: u64) {
         if steps == 0 {

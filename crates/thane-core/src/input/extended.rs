@@ -49,7 +49,7 @@ pub enum ExtendedInput {
         connections: u32,
     },
     /// The node's first join will skip earlier user events. They are then skipped even if another
-    /// member contacts this node first. A join with [`Replay::Old`](crate::Replay::Old) cancels this.
+    /// member starts the first state exchange. A join with [`Replay::Old`](crate::Replay::Old) cancels this.
     SkipEarlierEvents,
 }
 

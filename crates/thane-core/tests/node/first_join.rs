@@ -1,4 +1,4 @@
-//! User events that reach a node without a snapshot before its first join has begun.
+//! User events that reach a node without a snapshot around its first join.
 
 use bytes::Bytes;
 use thane_core::{Event, ExtendedInput, Node, Replay, Seed};
@@ -6,6 +6,7 @@ use thane_wire::gossip;
 use thane_wire::serf::{SerfMessage, UserEvent};
 
 use crate::net::{Net, lan};
+use crate::snapshot_restore::start_with;
 use crate::support::{Bench, ms};
 
 const PEER: usize = 0;
@@ -43,7 +44,7 @@ fn join(net: &mut Net, replay: Replay) {
     net.pump();
 }
 
-/// Hands the returner an event, as a sender does that still awaits a receipt for it.
+/// Hands the returner an event, as gossip would.
 fn gossip_to_returner(net: &mut Net, ltime: u64, name: &str) {
     let event = UserEvent {
         ltime,
@@ -70,15 +71,72 @@ fn delivered(net: &Net, at: usize) -> Vec<&str> {
     names.collect()
 }
 
+/// Begins a join whose seed responds only once `net.late` is cleared.
+fn begin_slow_join(net: &mut Net) {
+    net.late.insert(net.addr(PEER));
+    join(net, Replay::Ignore);
+}
+
 #[test]
-fn a_copy_that_overtakes_the_join_is_not_handled_again() {
+fn a_copy_that_overtakes_the_response_to_the_join_is_not_handled_again() {
     let mut net = cluster();
     restart(&mut net);
+    begin_slow_join(&mut net);
     gossip_to_returner(&mut net, 1, "handled");
-    join(&mut net, Replay::Ignore);
+    net.late.clear();
+    net.pump();
     send(&mut net, "new");
     net.run(ms(60_000));
     assert_eq!(delivered(&net, RETURNER), ["new"]);
+}
+
+#[test]
+fn a_member_that_is_still_listed_as_alive_loses_no_event_to_a_slow_seed() {
+    for has_join_begun in [false, true] {
+        let mut net = cluster();
+        restart(&mut net);
+        net.silent.insert(net.addr(RETURNER));
+        if has_join_begun {
+            begin_slow_join(&mut net);
+        }
+        send(&mut net, "first");
+        net.run(ms(2_000));
+        send(&mut net, "second");
+        net.run(ms(300));
+        net.late.clear();
+        join(&mut net, Replay::Ignore);
+        net.run(ms(60_000));
+        assert_eq!(delivered(&net, RETURNER), ["first", "second"]);
+    }
+}
+
+#[test]
+fn a_sender_whose_clock_is_behind_reaches_a_member_that_has_joined_since() {
+    let mut net = cluster();
+    restart(&mut net);
+    join(&mut net, Replay::Ignore);
+    for name in ["handled", "lagging", "lagging"] {
+        gossip_to_returner(&mut net, 1, name);
+    }
+    assert_eq!(delivered(&net, RETURNER), ["lagging"]);
+
+    // The snapshot does not list that event, so the next run must decline its time altogether.
+    let snapshot = net.nodes[RETURNER].node.to_restore();
+    start_with(&mut net, RETURNER, snapshot);
+    net.run(ms(2_000));
+    gossip_to_returner(&mut net, 1, "lagging");
+    assert!(delivered(&net, RETURNER).is_empty());
+}
+
+#[test]
+fn an_event_counts_as_queued_until_it_has_a_receipt() {
+    let mut net = cluster();
+    net.cut_off = vec![net.addr(PEER)];
+    send(&mut net, "unconfirmed");
+    let queued = |net: &Net| net.nodes[PEER].node.stats().event_queue;
+    assert!(!net.run_until(ms(2_000), |net| queued(net) == 0));
+    net.cut_off.clear();
+    assert!(net.run_until(ms(10_000), |net| queued(net) == 0));
 }
 
 #[test]
@@ -109,22 +167,14 @@ fn a_join_after_the_first_exchange_skips_nothing_more() {
 
 #[test]
 fn the_only_copy_of_an_event_survives_the_join_of_its_confirmer() {
-    for has_join_begun in [false, true] {
-        let mut net = cluster();
-        restart(&mut net);
-        net.late.insert(net.addr(PEER));
-        if has_join_begun {
-            join(&mut net, Replay::Ignore);
-        }
-        gossip_to_returner(&mut net, 2, "new");
-        if !has_join_begun {
-            join(&mut net, Replay::Ignore);
-        }
-        net.late.clear();
-        net.run(ms(2_000));
-        assert_eq!(delivered(&net, RETURNER), ["new"]);
-        assert_eq!(delivered(&net, 1), ["handled", "new"]);
-    }
+    let mut net = cluster();
+    restart(&mut net);
+    begin_slow_join(&mut net);
+    gossip_to_returner(&mut net, 2, "new");
+    net.late.clear();
+    net.run(ms(2_000));
+    assert_eq!(delivered(&net, RETURNER), ["new"]);
+    assert_eq!(delivered(&net, 1), ["handled", "new"]);
 }
 
 #[test]
@@ -136,18 +186,15 @@ fn a_join_with_replay_still_brings_the_history() {
 }
 
 #[test]
-fn a_join_that_never_begins_holds_a_bounded_number_of_events_for_a_bounded_time() {
+fn a_flood_during_a_join_is_delivered_instead_of_piling_up() {
     let mut net = cluster();
     restart(&mut net);
+    begin_slow_join(&mut net);
     net.down.extend([0, 1]);
     for ltime in 1..=600 {
         gossip_to_returner(&mut net, ltime, "flood");
-        gossip_to_returner(&mut net, 1, "flood");
+        gossip_to_returner(&mut net, ltime, "flood");
+        let expected = if ltime < 512 { 0 } else { ltime as usize };
+        assert_eq!(delivered(&net, RETURNER).len(), expected);
     }
-    assert!(delivered(&net, RETURNER).is_empty());
-
-    net.run(ms(20_000));
-    assert_eq!(delivered(&net, RETURNER).len(), 512);
-    let counters = net.nodes[RETURNER].node.counters();
-    assert_eq!(counters.user_events_unwanted, 600 - 512);
 }

@@ -231,6 +231,21 @@ async fn a_newcomers_first_event_reaches_a_cluster_with_a_long_history() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_newcomers_first_event_waits_for_the_announced_join() {
+    let net = Network::new(1);
+    let a = builder(&net, "a").start().await.unwrap();
+    let earlier = a.user_event("old", "", Coalesce::No).await.unwrap();
+    let b = builder(&net, "b").expect_join(Duration::from_secs(15));
+    let b = b.start().await.unwrap();
+    let join = async {
+        sleep(Duration::from_secs(2)).await;
+        b.join(["a"]).await.unwrap();
+    };
+    let (sent, ()) = tokio::join!(b.user_event("new", "", Coalesce::No), join);
+    assert!(sent.unwrap() > earlier);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_newcomers_first_query_reaches_the_cluster() {
     let net = Network::new(1);
     let _a = builder(&net, "a").start().await.unwrap();

@@ -502,6 +502,7 @@ impl Node {
         // Otherwise a later join would skip the events that this node has yet to fetch.
         if self.anti_entropy.history_source.is_none() {
             self.rejoin.caught_up(&mut self.cx);
+            self.serf.user_events.note_history_known();
         }
     }
 

@@ -498,7 +498,7 @@ impl Node {
         if self.cx.has_cluster || self.rejoin.is_owed_events(&self.cx) {
             return false;
         }
-        self.serf.first_join.is_imminent(&self.cx) || self.ops.values().any(waits)
+        self.serf.first_join.may_hold(self.cx.now) && self.ops.values().any(waits)
     }
 
     /// Returns whether the peer belongs to this node's cluster: it lists a member that this node

@@ -11,8 +11,8 @@ mod volleys;
 use bytes::Bytes;
 use thane_wire::serf::{SerfMessage, UserEvent as UserEventMessage};
 
-use self::buffer::Verdict;
 pub(crate) use self::buffer::{EVENT_BUFFER_BYTES_MAX, EventBuffer};
+use self::buffer::{Source, Verdict};
 use self::repair::Repair;
 pub(crate) use self::sends::sender;
 use self::sends::{Extra, ID_BYTES, SendId, Sends};
@@ -74,6 +74,11 @@ impl UserEvents {
         self.buffer.ignore_before(time);
     }
 
+    /// Notes that a peer has sent all of its recent events.
+    pub(crate) fn note_history_known(&mut self) {
+        self.buffer.note_history_known();
+    }
+
     /// Resumes from the state of a previous run.
     pub(crate) fn restore(&mut self, newest: u64, declined: u64, seen: Vec<SeenEvent>) {
         self.buffer.restore(newest, declined, seen);
@@ -116,7 +121,7 @@ impl UserEvents {
             });
         }
         cx.may_send(Queue::Events)?;
-        self.receive(cx, &event);
+        self.take(cx, &event, Source::Gossip, false);
         self.volleys.sent(ltime);
         if message.len() + ID_BYTES <= room
             && let Some(number) = number_for(cx, ltime)
@@ -158,14 +163,14 @@ impl UserEvents {
     ) -> Heard {
         let extra = Extra::read(message);
         let Some(id) = extra.id else {
-            return self.receive(cx, event);
+            return self.take(cx, event, Source::Gossip, false);
         };
         if let Some(clock) = extra.clock {
             self.returned(cx, event, id, clock);
             return Heard::Again;
         }
         let is_new = !self.sends.is_known(id);
-        let heard = self.take(cx, event, self.sends.is_delivered(id));
+        let heard = self.take(cx, event, Source::Gossip, self.sends.is_delivered(id));
         if heard == Heard::News {
             self.sends.heard(id, event, true);
         } else if heard == Heard::Again && is_new {
@@ -215,7 +220,7 @@ impl UserEvents {
             clock: None,
         }
         .write(&mut message);
-        self.take(cx, &event, true);
+        self.take(cx, &event, Source::Gossip, true);
         self.volleys.sent(ltime);
         cx.counters.user_events_sent_again += 1;
         cx.notice(
@@ -234,9 +239,9 @@ impl UserEvents {
         cx.queue_ours(Queue::Events, &message);
     }
 
-    /// Handles an event from gossip or a state exchange, and delivers it unless it is a duplicate.
+    /// Handles an event from a state exchange, and delivers it unless it is a duplicate.
     pub(crate) fn receive(&mut self, cx: &mut Context, event: &UserEventMessage<'_>) -> Heard {
-        self.take(cx, event, false)
+        self.take(cx, event, Source::Exchange, false)
     }
 
     /// Processes an event. `is_delivered` means that the application has already received it under
@@ -245,6 +250,7 @@ impl UserEvents {
         &mut self,
         cx: &mut Context,
         event: &UserEventMessage<'_>,
+        source: Source,
         is_delivered: bool,
     ) -> Heard {
         let UserEventMessage {
@@ -263,7 +269,7 @@ impl UserEvents {
         cx.clock_ran(Queue::Events, clock - before);
         match self
             .buffer
-            .admit(event, clock, cx.now, cx.expects_late_copies())
+            .admit(event, source, clock, cx.now, cx.expects_late_copies())
         {
             Verdict::News if is_delivered => {
                 cx.counters.user_events_duplicate += 1;

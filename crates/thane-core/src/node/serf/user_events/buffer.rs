@@ -52,6 +52,11 @@ pub(crate) struct EventBuffer {
     bytes: usize,
     /// Events before this time are not delivered.
     min_time: u64,
+    /// Events before this time may have been delivered in a previous run, which left no record of them.
+    restored_before: u64,
+    /// Whether a peer has sent the events that were skipped as history, so that they can be told from
+    /// new events with the same times.
+    knows_history: bool,
     /// Events before this time were evicted because of the byte limit.
     evicted_before: u64,
     /// Events before this time may have been delivered and forgotten since.
@@ -67,6 +72,15 @@ pub(crate) struct EventBuffer {
     counted_before: Option<u64>,
     /// The number of Lamport times whose events never arrived.
     missed_times: u64,
+}
+
+/// How an event has arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// By gossip or from this node, so it was sent a moment ago.
+    Gossip,
+    /// In a state exchange, so it may have any age.
+    Exchange,
 }
 
 /// The result of adding an event.
@@ -91,12 +105,19 @@ impl EventBuffer {
     /// Treats events before this time on a peer's clock as history.
     pub(crate) fn ignore_before(&mut self, time: u64) {
         self.min_time = self.min_time.max(time);
+        self.knows_history = false;
+    }
+
+    /// Notes that a peer has sent all of its recent events.
+    pub(crate) fn note_history_known(&mut self) {
+        self.knows_history = true;
     }
 
     /// Resumes from a previous run. Events up to `declined`, and the events in `seen`, are not
     /// delivered again.
     pub(crate) fn restore(&mut self, newest: u64, declined: u64, seen: Vec<SeenEvent>) {
         self.ignore_before(declined + 1);
+        self.restored_before = declined + 1;
         self.newest = self.newest.max(newest);
         self.forgotten_before = self.forgotten_before.max(self.first_recent(newest + 1));
         self.counted_before = (newest > 0).then_some(newest + 1);
@@ -197,6 +218,7 @@ impl EventBuffer {
     pub(crate) fn admit(
         &mut self,
         event: &UserEvent<'_>,
+        source: Source,
         clock: u64,
         now: Time,
         may_be_late: bool,
@@ -231,7 +253,7 @@ impl EventBuffer {
         events.push((name.into(), Bytes::copy_from_slice(payload)));
         self.bytes += EVENT_COST + name.len() + payload.len();
         self.enforce_limit(clock);
-        if !is_wanted {
+        if !is_wanted && !self.is_from_lagging_sender(ltime, source, clock) {
             return Verdict::Unwanted;
         }
         if is_from_before {
@@ -239,6 +261,16 @@ impl EventBuffer {
         }
         self.newest = self.newest.max(ltime);
         Verdict::News
+    }
+
+    /// Whether an unknown event is new, although its time lies in the skipped history. The clock of a
+    /// sender that was cut off is behind until its next state exchange.
+    ///
+    /// Differs from Serf: there, every member that has joined in the meantime drops such an event.
+    fn is_from_lagging_sender(&self, ltime: u64, source: Source, clock: u64) -> bool {
+        // A peer sends only the recent events, so older ones may be history without being known.
+        let known_from = self.first_recent(clock).max(self.restored_before);
+        source == Source::Gossip && self.knows_history && ltime >= known_from
     }
 
     /// Forgets the events that are neither recent nor retained. Differs from Serf: there, a slot
@@ -323,7 +355,7 @@ mod tests {
                 payload: Some(payload),
                 coalesce: false,
             };
-            let verdict = buffer.admit(&event, ltime + 1, Time::ZERO, true);
+            let verdict = buffer.admit(&event, Source::Gossip, ltime + 1, Time::ZERO, true);
             assert_eq!(verdict, Verdict::News);
         }
         assert_eq!((buffer.evicted_times(), buffer.missed_times()), (0, 0));
