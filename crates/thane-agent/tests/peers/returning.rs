@@ -141,6 +141,7 @@ fn a_member_without_a_snapshot_handles_nothing_again_while_its_seeds_are_unavail
 
         member.signal("TERM");
         member.wait_for_end();
+        cluster.wait_until_told("event_queue", &[&serf, &thane]);
         member.start();
         serf.join(&member);
         cluster.wait_until_all_alive(&all);

@@ -172,6 +172,7 @@ impl Node {
     {
         let deadline = Instant::now() + TURN_MAX;
         self.wait_for_first_join().await?;
+        self.wait_for_announced_join().await?;
         let _turn = match turns.try_lock() {
             Ok(turn) => Some(turn),
             Err(_taken) => tokio::select! {

@@ -261,19 +261,25 @@ impl Node {
     /// Until the first join, this node knows no peers and its Lamport clocks are behind, so the
     /// others would drop its messages as old. Returns `None` if the node has stopped.
     pub(crate) async fn wait_for_first_join(&self) -> Option<()> {
-        while self.inner.start.elapsed() < TURN_MAX && self.is_first_join_pending().await? {
+        while self.inner.start.elapsed() < TURN_MAX
+            && let Search::Alone {
+                is_retrying: false, ..
+            } = self.ask(|reply| Command::Search { reply }).await?
+        {
             self.pause_until(Instant::now() + SEARCH_CHECK).await?;
         }
         Some(())
     }
 
-    async fn is_first_join_pending(&self) -> Option<bool> {
-        match self.ask(|reply| Command::Search { reply }).await? {
-            Search::Alone { is_retrying, .. } => Some(!is_retrying),
-            // A node without seeds may have announced a join, as the agent does.
-            Search::Over => self.read(thane_core::Node::awaits_first_join).await,
-            Search::Exchanging | Search::Left => Some(false),
+    /// Like [`Self::wait_for_first_join`], but for a join that the application has
+    /// [announced](crate::Builder::expect_join), as the agent does.
+    pub(crate) async fn wait_for_announced_join(&self) -> Option<()> {
+        while self.inner.start.elapsed() < TURN_MAX
+            && self.read(thane_core::Node::awaits_first_join).await?
+        {
+            self.pause_until(Instant::now() + SEARCH_CHECK).await?;
         }
+        Some(())
     }
 }
 
