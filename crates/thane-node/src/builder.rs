@@ -63,6 +63,10 @@ pub enum Profile {
 /// ```
 #[derive(Default)]
 #[must_use = "a builder does nothing until it is started"]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each one is an independent setting"
+)]
 pub struct Builder {
     name: Option<String>,
     bind: Option<String>,

@@ -459,6 +459,15 @@ fn deliberate(scenario: &str, at: usize, wanted: &mut Value) -> Instead {
             wanted["state"]["members"]["self"]["status_ltime"] = json!(32);
             Instead::Different
         }
+        // Serf drops a gossiped event from before the join, even if the peer did not know it.
+        ("push_pull_ignore_old", 2) => {
+            wanted["events"] = json!([
+                { "event": "user", "ltime": 49, "name": "old2", "payload": null, "coalesce": false },
+            ]);
+            wanted["queued_broadcasts"]["event"] =
+                json!(["0384a24343c2a54c54696d6531a44e616d65a46f6c6432a75061796c6f6164c0"]);
+            Instead::Different
+        }
         _ => Instead::Same,
     }
 }
@@ -513,7 +522,7 @@ fn every_recorded_scenario_goes_the_same_way() {
         wrong.len(),
         wrong.join("\n")
     );
-    assert_eq!((steps, different), (162, 11));
+    assert_eq!((steps, different), (162, 12));
     let listed = different + elsewhere;
     eprintln!(
         "compat: scenarios of Serf, steps | cases={steps} same={} listed={listed}",
