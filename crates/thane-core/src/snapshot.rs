@@ -24,11 +24,14 @@
 //! * `# incarnation: N`: the node's own incarnation.
 //! * `# seen: TIME DIGEST`: a delivered user event.
 //! * `# declined: TIME`: all events up to this time were delivered or skipped.
+//! * `# declined: TIME DIGEST...`: at this declined time, only these events were. Ignored once the
+//!   declined time rises.
 //!
 //! Source: Serf `snapshot.go`.
 
 mod recognise;
 mod seen;
+mod skipped;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -39,8 +42,10 @@ pub use thane_wire::snapshot::SkippedLine;
 use thane_wire::snapshot::{self, Line, LineError, address_text};
 
 pub use self::recognise::is_snapshot;
+pub(crate) use self::seen::SEEN_MAX;
 use self::seen::Seen;
 pub use self::seen::SeenEvent;
+use self::skipped::Skipped;
 use crate::api::event::{Cause, Change, Event};
 use crate::api::member::Status;
 use crate::gossip::lamport::LAMPORT_JUMP_MAX;
@@ -98,7 +103,9 @@ pub struct Restored {
     pub failed: Vec<Peer>,
     /// Members that had failed and were reaped, but are still being retried.
     pub lost: Vec<Peer>,
-    /// Delivered user events later than [`Marks::declined`].
+    /// Delivered user events later than [`Marks::declined`], and the [skipped
+    /// events](crate::Node::skipped_events) up to it. Any other event with the time of a skipped one is
+    /// new.
     pub seen: Vec<SeenEvent>,
 }
 
@@ -186,6 +193,7 @@ pub struct SnapshotLog {
     /// At most [`LOST_MAX`].
     lost: BTreeMap<String, String>,
     seen: Seen,
+    skipped: Skipped,
     marks: Marks,
     /// The marks in the file, including the pending lines.
     written: Marks,
@@ -228,8 +236,11 @@ impl SnapshotLog {
         }
         _ = log.seen.take_unwritten();
         _ = log.seen.take_given_up();
+        _ = log.skipped.take_unwritten();
         log.written = log.marks;
-        (log.marks.event, log.marks.declined) = log.dealt_with();
+        let (event, declined) = log.dealt_with();
+        log.marks.event = event;
+        log.decline(declined);
         log.seen.forget_up_to(log.marks.declined);
         Found {
             log,
@@ -261,7 +272,8 @@ impl SnapshotLog {
                     self.marks.event = ltime;
                     // The events seen up to this line no longer count. Later lines may be Thane's
                     // again.
-                    (_, self.marks.declined) = self.dealt_with();
+                    let (_, declined) = self.dealt_with();
+                    self.decline(declined);
                 }
                 Ok(Line::Leave) if self.rejoin_after_leave => ignored_leave = true,
                 Ok(Line::Leave) => {
@@ -269,6 +281,7 @@ impl SnapshotLog {
                     self.failed.clear();
                     self.lost.clear();
                     self.seen.clear();
+                    self.skipped = Skipped::default();
                     self.marks.declined = 0;
                 }
                 _ => {}
@@ -305,7 +318,9 @@ impl SnapshotLog {
             }
             " declined" => {
                 if let Some(ltime) = rest.parse().ok().filter(believed) {
-                    self.marks.declined = self.marks.declined.max(ltime);
+                    self.decline(ltime);
+                } else if let Some(events) = Skipped::parse(rest) {
+                    self.record_skipped(&events);
                 }
             }
             _ => {}
@@ -313,8 +328,19 @@ impl SnapshotLog {
     }
 
     fn saw(&mut self, event: SeenEvent) {
-        if let Some(given_up) = self.seen.insert(event) {
-            self.marks.declined = self.marks.declined.max(given_up);
+        if self.skipped.has_time(event.ltime) {
+            self.skipped.extend([event]);
+        } else if let Some(given_up) = self.seen.insert(event) {
+            self.decline(given_up);
+        }
+    }
+
+    /// Raises the declined time. The cause may be a join that has skipped another cluster's events at
+    /// earlier times too, so the recorded ones no longer count as complete.
+    fn decline(&mut self, ltime: u64) {
+        if ltime > self.marks.declined {
+            self.marks.declined = ltime;
+            self.skipped = Skipped::default();
         }
     }
 
@@ -347,6 +373,7 @@ impl SnapshotLog {
                 .collect()
         };
         let (event, declined) = self.dealt_with();
+        let delivered = self.seen.iter().filter(|event| event.ltime > declined);
         Restored {
             marks: Marks {
                 event,
@@ -356,11 +383,7 @@ impl SnapshotLog {
             alive: peers(&self.alive),
             failed: peers(&self.failed),
             lost: peers(&self.lost),
-            seen: self
-                .seen
-                .iter()
-                .filter(|event| event.ltime > declined)
-                .collect(),
+            seen: self.skipped.iter().chain(delivered).collect(),
         }
     }
 
@@ -394,11 +417,23 @@ impl SnapshotLog {
         }
     }
 
+    /// Records the result of [`Node::skipped_events`](crate::Node::skipped_events), after the marks
+    /// of the same moment. Without it, a restarted node has to learn the history from a peer again, and
+    /// may mistake a new event for part of it.
+    pub fn record_skipped(&mut self, events: &[SeenEvent]) {
+        let declined = self.marks.declined;
+        let events = events.iter().filter(|event| event.ltime <= declined);
+        if !self.left || self.rejoin_after_leave {
+            self.skipped.extend(events.copied());
+        }
+    }
+
     fn mark(&mut self, marks: Marks) {
+        self.decline(marks.declined);
         self.marks = Marks {
             member: self.marks.member.max(marks.member),
             event: self.marks.event.max(marks.event),
-            declined: self.marks.declined.max(marks.declined),
+            declined: self.marks.declined,
             query: self.marks.query.max(marks.query),
             incarnation: self.marks.incarnation.max(marks.incarnation),
         };
@@ -465,6 +500,7 @@ impl SnapshotLog {
             self.failed.clear();
             self.lost.clear();
             self.seen.clear();
+            self.skipped = Skipped::default();
         }
         self.write(Line::Leave);
         // Reading a leave discards the clocks before it, so write them again after it. Differs from
@@ -481,7 +517,9 @@ impl SnapshotLog {
         if self.left {
             return;
         }
-        for event in &state.seen {
+        self.record_skipped(&state.seen);
+        let declined = state.marks.declined;
+        for event in state.seen.iter().filter(|event| event.ltime > declined) {
             self.saw(*event);
         }
         let listed = state.alive.iter().chain(&state.failed).chain(&state.lost);
@@ -547,6 +585,10 @@ impl SnapshotLog {
         for (_, line) in clocks.into_iter().filter(|(moved, _)| *moved) {
             self.write(line);
         }
+        // These follow the clock, which can raise the declined time.
+        for remark in self.skipped.take_unwritten() {
+            self.write(Line::Comment(&remark));
+        }
         if new.incarnation > old.incarnation {
             self.write(Line::Comment(&incarnation_remark(new.incarnation)));
         }
@@ -564,6 +606,7 @@ impl SnapshotLog {
     pub fn is_dirty(&self) -> bool {
         !self.waiting.is_empty()
             || self.seen.has_unwritten()
+            || self.skipped.has_unwritten()
             || self.marks != self.written
             || self.must_compact
     }
@@ -623,6 +666,9 @@ impl SnapshotLog {
         ] {
             _ = lines(line, &mut text);
         }
+        for remark in self.skipped.remarks() {
+            _ = lines(Line::Comment(&remark), &mut text);
+        }
         if incarnation > 0 {
             _ = lines(Line::Comment(&incarnation_remark(incarnation)), &mut text);
         }
@@ -635,6 +681,7 @@ impl SnapshotLog {
         self.file_bytes = bytes;
         self.waiting = Vec::new();
         _ = self.seen.take_unwritten();
+        _ = self.skipped.take_unwritten();
         self.must_compact = false;
         _ = self.seen.take_given_up();
         self.written = self.marks;

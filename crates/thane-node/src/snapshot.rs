@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use thane_core::snapshot::{Marks, Peer, Record, Restored, SnapshotLog, is_snapshot};
+use thane_core::snapshot::{Marks, Peer, Record, Restored, SeenEvent, SnapshotLog, is_snapshot};
 use thane_core::{Event, Measure, Measurements};
 use tokio::sync::oneshot;
 
@@ -185,6 +185,7 @@ impl Opened {
             thread: thread.into(),
             finished,
             marks: Marks::default(),
+            skipped_version: 0,
             given_up: 0,
             lost: 0,
             left: false,
@@ -195,15 +196,30 @@ impl Opened {
     }
 }
 
+/// What the driver sends to the writer thread.
+#[derive(Debug, PartialEq, Eq)]
+enum Change {
+    Record(Record),
+    Skipped(Vec<SeenEvent>),
+}
+
+impl From<Record> for Change {
+    fn from(record: Record) -> Self {
+        Self::Record(record)
+    }
+}
+
 /// The driver's handle to the writer thread.
 #[derive(Debug)]
 pub(crate) struct SnapshotWriter {
-    records: SyncSender<Record>,
+    records: SyncSender<Change>,
     /// Dropped after `records`, which makes it exit.
     thread: Background,
     finished: oneshot::Receiver<()>,
     /// The marks most recently sent to the thread.
     marks: Marks,
+    /// The version of the skipped events most recently sent to the thread.
+    skipped_version: u64,
     /// The number of lost members that the node had given up on at the last check.
     given_up: u64,
     lost: u64,
@@ -237,6 +253,11 @@ impl SnapshotWriter {
         let marks = core.marks();
         if marks != self.marks && self.hand_over(Record::Marks(marks)) {
             self.marks = marks;
+        }
+        let skipped_version = core.skipped_events_version();
+        if skipped_version != self.skipped_version {
+            self.skipped_version = skipped_version;
+            self.hand_over(Change::Skipped(core.skipped_events()));
         }
         let given_up = core.counters().lost_given_up;
         if given_up != self.given_up {
@@ -287,9 +308,9 @@ impl SnapshotWriter {
         std::mem::take(measured.get_or_insert_default())
     }
 
-    fn hand_over(&mut self, record: Record) -> bool {
+    fn hand_over(&mut self, change: impl Into<Change>) -> bool {
         // The thread can exit only through a bug in Thane. The node keeps running without it.
-        let is_sent = self.records.try_send(record).is_ok();
+        let is_sent = self.records.try_send(change.into()).is_ok();
         if !is_sent {
             self.lost += 1;
             self.behind.get_or_insert_with(Instant::now);
@@ -333,7 +354,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn run(mut self, records: &Receiver<Record>) {
+    fn run(mut self, records: &Receiver<Change>) {
         let mut last_flush = None;
         loop {
             let next = match self.flush_due(last_flush) {
@@ -343,9 +364,12 @@ impl Writer {
                 Some(at) => records.recv_timeout(at.saturating_duration_since(Instant::now())),
             };
             match next {
-                Ok(record) => {
-                    let is_leave = record == Record::Leave;
-                    self.log.record(record);
+                Ok(change) => {
+                    let is_leave = change == Change::Record(Record::Leave);
+                    match change {
+                        Change::Record(record) => self.log.record(record),
+                        Change::Skipped(events) => self.log.record_skipped(&events),
+                    }
                     self.log_unwritable();
                     if is_leave {
                         self.flush();

@@ -76,6 +76,7 @@ struct Writer {
     /// The length of the file, excluding the remains of a failed write.
     bytes: usize,
     marks: Marks,
+    skipped_version: u64,
     trouble: Option<Duration>,
     retry_at: Time,
     last_flush: Option<Time>,
@@ -219,6 +220,7 @@ impl Disk {
             log: found.log,
             bytes: found.whole_bytes,
             marks: Marks::default(),
+            skipped_version: 0,
             trouble: None,
             retry_at: Time::ZERO,
             last_flush: None,
@@ -368,6 +370,11 @@ impl Engine<'_> {
         if marks != writer.marks {
             writer.log.record(Record::Marks(marks));
             writer.marks = marks;
+        }
+        let skipped_version = node.skipped_events_version();
+        if skipped_version != writer.skipped_version {
+            writer.log.record_skipped(&node.skipped_events());
+            writer.skipped_version = skipped_version;
         }
         self.schedule_flush(process);
     }

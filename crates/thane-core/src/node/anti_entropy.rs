@@ -43,7 +43,8 @@ pub(super) struct AntiEntropy {
     /// Whether a working cluster has refused this node's restored data.
     was_refused: bool,
     join_queue: join_queue::JoinQueue,
-    /// The peer that has left its user events out of a join, until this node asks for them.
-    history_source: Option<SocketAddr>,
+    /// A peer from each cluster that has left its user events out of a join, until this node asks for
+    /// them.
+    history_sources: Vec<SocketAddr>,
     pub(super) last_comparison: Option<Comparison>,
 }

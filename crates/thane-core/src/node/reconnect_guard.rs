@@ -360,7 +360,7 @@ impl Node {
         };
         let message = self.state_with(
             false,
-            EventHistory::Included,
+            EventHistory::EVENTS,
             &trailer::encode(Trailer::Seeds, &seeds),
         );
         self.cx.write_records(id, Role::Acceptor, &message);

@@ -112,7 +112,7 @@ impl Node {
 
     /// Sends the whole state.
     pub(super) fn write_state(&mut self, id: StreamId, role: Role, join: bool) {
-        self.write_state_with(id, role, join, EventHistory::Included);
+        self.write_state_with(id, role, join, EventHistory::EVENTS);
     }
 
     fn write_state_with(&mut self, id: StreamId, role: Role, join: bool, history: EventHistory) {
@@ -656,7 +656,7 @@ impl Node {
         cell_guard::admit_list(&mut self.cx, remote, *join)?;
         self.admit_exchange(remote, *join, Some(stream.peer))?;
         if *join {
-            self.expect_history(stream.peer, remote);
+            self.expect_history(stream.peer, remote, *op);
         }
         self.merge(stream.peer, remote, *op)?;
         if *join {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Maximum number of delivered events recorded individually. Older events are covered by the time
 /// up to which all were delivered.
-const SEEN_MAX: usize = 1024;
+pub(crate) const SEEN_MAX: usize = 1024;
 
 /// A delivered user event, as stored in the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -110,7 +110,7 @@ fn only_the_differences_are_sent() {
 }
 
 /// A node that joins without replay declines earlier events, but contributes the events that it
-/// sent while alone.
+/// sent while alone. Those are new to every member that has joined before it.
 #[test]
 fn old_events_are_relayed_by_members_that_declined_them() {
     let mut net = Net::new((0..3).map(silent));
@@ -134,7 +134,7 @@ fn old_events_are_relayed_by_members_that_declined_them() {
     join(&mut net, 2, 1);
     let delivered = |net: &Net| [0, 1, 2].map(|at| counters(net, at).user_events_delivered);
     assert!(
-        net.run_until(ms(20_000), |net| delivered(net) == [2, 0, 1]),
+        net.run_until(ms(20_000), |net| delivered(net) == [2, 1, 1]),
         "{:?}",
         delivered(&net)
     );
@@ -147,7 +147,7 @@ fn old_events_are_relayed_by_members_that_declined_them() {
         2 * (after.1 - before.1),
         "all members remember the same events"
     );
-    assert_eq!(delivered(&net), [2, 0, 1]);
+    assert_eq!(delivered(&net), [2, 1, 1]);
 }
 
 #[test]

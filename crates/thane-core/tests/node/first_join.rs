@@ -120,7 +120,6 @@ fn a_sender_whose_clock_is_behind_reaches_a_member_that_has_joined_since() {
     }
     assert_eq!(delivered(&net, RETURNER), ["lagging"]);
 
-    // The snapshot does not list that event, so the next run must decline its time altogether.
     let snapshot = net.nodes[RETURNER].node.to_restore();
     start_with(&mut net, RETURNER, snapshot);
     net.run(ms(2_000));

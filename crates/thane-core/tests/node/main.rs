@@ -18,6 +18,7 @@ mod event_history;
 mod first_join;
 mod habits;
 mod held;
+mod lagging_senders;
 mod layers;
 mod leaving;
 mod measures;

@@ -704,3 +704,65 @@ fn an_evicted_lamport_time_is_declined_entirely() {
     assert_eq!((restored.marks.declined, restored.seen.len()), (7, 0));
     assert_eq!(log_of(&log.compacted()).restored(""), restored);
 }
+
+/// The history of a join that skipped the times up to 3, as Thane 0.1.4 first wrote it.
+const SKIPPED_HISTORY: &[u8] = b"event-clock: 3\n\
+    # declined: 2 0000000000000001\n\
+    # declined: 3 0000000000000002 0000000000000003\n";
+
+fn digests(pairs: &[(u64, u64)]) -> Vec<SeenEvent> {
+    let event = |&(ltime, digest)| SeenEvent { ltime, digest };
+    pairs.iter().map(event).collect()
+}
+
+fn log_after_join(declined: u64, history: &[SeenEvent]) -> SnapshotLog {
+    let mut log = log_of(b"");
+    log.record(Record::Marks(Marks {
+        event: declined,
+        declined,
+        ..Marks::default()
+    }));
+    log.record_skipped(history);
+    log
+}
+
+#[test]
+fn the_skipped_history_is_stored_with_one_line_per_time() {
+    let history = digests(&[(2, 1), (3, 2), (3, 3)]);
+    let mut log = log_after_join(3, &history);
+    let mut file = Vec::new();
+    append(&mut log, &mut file);
+    assert_eq!(file, SKIPPED_HISTORY);
+    assert_eq!(replay(&file, false).skipped_count, 0);
+    assert!(!log_of(&file).is_dirty());
+    assert_eq!(log_of(&file).restored("").seen, history);
+    assert_eq!(log_of(&log.compacted()).restored("").seen, history);
+    for length in 0..file.len() {
+        let seen = log_of(&file[..length]).restored("").seen;
+        assert!(seen.is_empty() || seen == history[..1], "{length} bytes");
+    }
+
+    // One event says nothing about the history of its time, so it only extends a recorded one.
+    for event in digests(&[(1, 9), (2, 9)]) {
+        log.record(Record::Seen(event));
+    }
+    append(&mut log, &mut file);
+    let expected = digests(&[(2, 1), (2, 9), (3, 2), (3, 3)]);
+    assert_eq!(log_of(&file).restored("").seen, expected);
+}
+
+#[test]
+fn the_skipped_history_is_dropped_once_it_may_be_incomplete() {
+    for later in ["event-clock: 9\n", "# declined: 9\n", "leave\n"] {
+        let file = [SKIPPED_HISTORY, later.as_bytes()].concat();
+        assert_eq!(log_of(&file).restored("").seen, [], "after {later}");
+    }
+}
+
+#[test]
+fn a_history_that_is_too_long_loses_its_oldest_times_entirely() {
+    let of_time = |ltime| (0..400).map(move |digest| SeenEvent { ltime, digest });
+    let history: Vec<_> = (1..=3).flat_map(of_time).collect();
+    let mut log = log_after_join(3, &history);
+    assert_eq!(log_of(log.to_append()).restored("").seen, history[400..]);
+}

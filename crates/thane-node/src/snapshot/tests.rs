@@ -263,6 +263,7 @@ async fn a_queue_that_is_full_is_made_up_for_with_the_whole_state() {
         thread: std::thread::spawn(|| ()).into(),
         finished,
         marks: Marks::default(),
+        skipped_version: 0,
         given_up: 0,
         lost: 0,
         left: false,
@@ -273,7 +274,7 @@ async fn a_queue_that_is_full_is_made_up_for_with_the_whole_state() {
     assert!(writer.hand_over(alive("a")));
     assert!(!writer.hand_over(alive("b")));
     assert_eq!(writer.lost(), 1);
-    assert_eq!(received.recv().unwrap(), alive("a"));
+    assert_eq!(received.recv().unwrap(), alive("a").into());
     let config = thane_core::Config::lan("c", "127.0.0.1:7946".parse().unwrap());
     let core =
         thane_core::Node::new(config, thane_core::Seed::from(1), thane_core::Time::ZERO).unwrap();
@@ -282,7 +283,7 @@ async fn a_queue_that_is_full_is_made_up_for_with_the_whole_state() {
     writer.catch_up(&core);
     assert_eq!(
         received.recv().unwrap(),
-        Record::Everything(core.to_restore())
+        Record::Everything(core.to_restore()).into()
     );
     assert!(writer.behind.is_none());
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thane_wire::CollectExt;
 use thane_wire::gossip::{Alive, Dead, NodeState, NodeStateKind, Suspect, ip_bytes, ip_from_bytes};
-use thane_wire::serf::{PushPullState, SerfMessage, UserEvent, UserEvents};
+use thane_wire::serf::{PushPullState, SerfMessage, UserEvents};
 use thane_wire::stream::{PushPull, Role};
 
 use crate::api::delegate::{Candidate, Veto};
@@ -230,10 +230,12 @@ impl Node {
         let left = left.iter().map(|id| &*self.cx.table[*id].name).collect();
         let events = &self.serf.user_events;
         let recent = events.buffer().first_recent(events.time())..;
-        let mut user_state = match history {
-            EventHistory::Included => self.user_state_of(status_ltimes, left, &recent),
-            EventHistory::Omitted => self.user_state_of(status_ltimes, left, &(0..0)),
+        let mut user_state = if history.has_events {
+            self.user_state_of(status_ltimes, left, &recent)
+        } else {
+            self.user_state_of(status_ltimes, left, &(0..0))
         };
+        self.add_bare_digests(history, &mut user_state);
         user_state.extend_from_slice(trailer);
         user_state
     }
@@ -487,20 +489,12 @@ impl Node {
             self.serf.user_events.ignore_before(state.event_ltime);
             self.note_skipped_history(peer, remote);
         }
-        for slot in state.events.into_iter().flatten().flatten() {
-            for (name, payload) in slot.events {
-                let event = UserEvent {
-                    ltime: slot.ltime,
-                    name,
-                    payload,
-                    coalesce: false,
-                };
-                self.serf.user_events.receive(&mut self.cx, &event);
-            }
-        }
+        self.merge_bare_digests(remote);
+        let slots = state.events.unwrap_or_default();
+        self.serf.user_events.receive(&mut self.cx, &slots);
         self.serf.user_events.exchanged(&mut self.cx);
         // Otherwise a later join would skip the events that this node has yet to fetch.
-        if self.anti_entropy.history_source.is_none() {
+        if self.anti_entropy.history_sources.is_empty() {
             self.rejoin.caught_up(&mut self.cx);
             self.serf.user_events.note_history_known();
         }

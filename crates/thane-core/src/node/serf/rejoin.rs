@@ -119,6 +119,21 @@ impl Node {
         }
     }
 
+    /// Returns the recent user events up to [`Marks::declined`] that this node has skipped or delivered,
+    /// for [`SnapshotLog::record_skipped`](crate::snapshot::SnapshotLog::record_skipped).
+    pub fn skipped_events(&self) -> Vec<SeenEvent> {
+        let buffer = self.serf.user_events.buffer();
+        let mut events = buffer.seen();
+        events.retain(|event| event.ltime <= buffer.declined());
+        events
+    }
+
+    /// Returns a number that starts at 0, and increases when [`Node::skipped_events`] should be recorded
+    /// again.
+    pub fn skipped_events_version(&self) -> u64 {
+        self.serf.user_events.buffer().listed_version()
+    }
+
     /// Returns the state to store in a Serf snapshot.
     pub fn to_restore(&self) -> Restored {
         let peers = |wanted: fn(Status) -> bool| {

@@ -9,7 +9,7 @@ mod sends;
 mod volleys;
 
 use bytes::Bytes;
-use thane_wire::serf::{SerfMessage, UserEvent as UserEventMessage};
+use thane_wire::serf::{SerfMessage, UserEvent as UserEventMessage, UserEvents as Slot};
 
 pub(crate) use self::buffer::{EVENT_BUFFER_BYTES_MAX, EventBuffer};
 use self::buffer::{Source, Verdict};
@@ -72,6 +72,11 @@ impl UserEvents {
     /// Treats events before this time on a peer's clock as history.
     pub(crate) fn ignore_before(&mut self, time: u64) {
         self.buffer.ignore_before(time);
+    }
+
+    /// Accepts a peer's digests as the history of the skipped times that have none yet.
+    pub(crate) fn list_history(&mut self, events: Vec<SeenEvent>) {
+        self.buffer.list_history(events, self.clock.time());
     }
 
     /// Notes that a peer has sent all of its recent events.
@@ -239,9 +244,29 @@ impl UserEvents {
         cx.queue_ours(Queue::Events, &message);
     }
 
-    /// Handles an event from a state exchange, and delivers it unless it is a duplicate.
-    pub(crate) fn receive(&mut self, cx: &mut Context, event: &UserEventMessage<'_>) -> Heard {
-        self.take(cx, event, Source::Exchange, false)
+    /// Handles the events of a state exchange, and delivers the new ones.
+    pub(crate) fn receive(&mut self, cx: &mut Context, slots: &[Option<Slot<'_>>]) {
+        let mut listed = 0;
+        for slot in slots.iter().flatten() {
+            let ltime = slot.ltime;
+            let events = slot.events.iter().map(|&(name, payload)| UserEventMessage {
+                ltime,
+                name,
+                payload,
+                coalesce: false,
+            });
+            if self.buffer.awaits_list(ltime, self.clock.time()) {
+                let unknown = events.clone().filter(|event| !self.buffer.holds(event));
+                listed += unknown.count();
+                self.list_history(events.clone().map(|event| seen(&event)).collect());
+            }
+            for event in events {
+                self.take(cx, &event, Source::Exchange, false);
+            }
+        }
+        if listed > 0 && self.buffer.has_received_history() {
+            note_late_history(cx, listed);
+        }
     }
 
     /// Processes an event. `is_delivered` means that the application has already received it under
@@ -352,6 +377,28 @@ impl UserEvents {
             text,
         );
     }
+}
+
+fn seen(event: &UserEventMessage<'_>) -> SeenEvent {
+    SeenEvent::of(event.ltime, event.name, event.payload.unwrap_or_default())
+}
+
+/// Reports skipped events for whose times the first peer knew none. They are almost always history, but
+/// nothing proves it.
+fn note_late_history(cx: &mut Context, count: usize) {
+    let text = || {
+        format!(
+            "skipped user events ({count}) whose Lamport times precede this node's join; they are \
+             old, unless their sender had been cut off since before the join"
+        )
+    };
+    cx.notice(
+        Level::Info,
+        Subsystem::Serf,
+        "user_events_skipped",
+        None,
+        text,
+    );
 }
 
 /// Returns a random event number that differs between clones of a machine, or `None` in a

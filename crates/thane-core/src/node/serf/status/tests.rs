@@ -239,7 +239,7 @@ impl Play {
         let message = self.node.sealed_state(
             thane_wire::stream::Role::Acceptor,
             false,
-            crate::node::anti_entropy::event_history::EventHistory::Included,
+            crate::node::anti_entropy::event_history::EventHistory::EVENTS,
             crate::util::rng::Drawn([0; 12]),
         );
         let mut decoder = thane_wire::stream::StreamDecoder::new(thane_wire::stream::Role::Dialer);

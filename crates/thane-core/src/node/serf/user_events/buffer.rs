@@ -3,6 +3,12 @@
 //! Events that the application skips are remembered too, because other members may want them, and
 //! so that two members with the same events have the same digest.
 //!
+//! A join skips the *history*: the events before the peer's clock. Their times alone cannot identify
+//! them, because a sender that was cut off reuses those times until its next state exchange. The first
+//! peer that reports events for a skipped time therefore *lists* the history of that time, and any other
+//! event with that time is new. Differs from Serf: there, every member that has joined in the meantime
+//! drops such an event.
+//!
 //! The *recent* events are those of the last [`crate::Config::event_buffer_size`] Lamport times. Serf
 //! knows no others, and a full state exchange carries only these. At the highest rate they cover less
 //! than half a second, so older events are *retained* for a few seconds, for members that have
@@ -14,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_wire::CollectExt;
 use thane_wire::gossip::digest;
 use thane_wire::serf::UserEvent;
 
@@ -43,6 +50,14 @@ struct Slot {
     events: Vec<NameAndPayload>,
 }
 
+impl Slot {
+    fn holds(&self, event: &UserEvent<'_>) -> bool {
+        let payload = event.payload.unwrap_or_default();
+        let is_same = |(n, p): &NameAndPayload| **n == *event.name && **p == *payload;
+        self.events.iter().any(is_same)
+    }
+}
+
 /// Recent user events, by Lamport time.
 #[derive(Debug, Default)]
 pub(crate) struct EventBuffer {
@@ -50,20 +65,20 @@ pub(crate) struct EventBuffer {
     /// The number of Lamport times that count as recent.
     size: u64,
     bytes: usize,
-    /// Events before this time are not delivered.
+    /// The times before this one are skipped as history.
     min_time: u64,
-    /// Events before this time may have been delivered in a previous run, which left no record of them.
-    restored_before: u64,
-    /// Whether a peer has sent the events that were skipped as history, so that they can be told from
-    /// new events with the same times.
-    knows_history: bool,
+    /// The skipped times whose history is in `slots` or `before`.
+    listed: BTreeSet<u64>,
+    /// Increases whenever a peer lists the history of a time.
+    listed_version: u64,
+    history: History,
     /// Events before this time were evicted because of the byte limit.
     evicted_before: u64,
     /// Events before this time may have been delivered and forgotten since.
     forgotten_before: u64,
     /// The Lamport time of the newest delivered event.
     newest: u64,
-    /// Events that were delivered in a previous run and have not arrived again.
+    /// Events that were delivered in a previous run or listed as history, and have not arrived since.
     before: BTreeSet<SeenEvent>,
     /// The number of Lamport times evicted because of the byte limit.
     evicted_times: u64,
@@ -72,6 +87,17 @@ pub(crate) struct EventBuffer {
     counted_before: Option<u64>,
     /// The number of Lamport times whose events never arrived.
     missed_times: u64,
+}
+
+/// How much of the history peers have sent in this run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum History {
+    #[default]
+    NotReceived,
+    /// A join has skipped it, and has more to fetch. Until then, a list may lack the events of another
+    /// cluster that was joined at the same time.
+    Arriving,
+    Received,
 }
 
 /// How an event has arrived.
@@ -105,34 +131,63 @@ impl EventBuffer {
     /// Treats events before this time on a peer's clock as history.
     pub(crate) fn ignore_before(&mut self, time: u64) {
         self.min_time = self.min_time.max(time);
-        self.knows_history = false;
+        // The peer may belong to another cluster, which has other events at the same times.
+        self.listed = self.listed.split_off(&time);
+        self.history = History::Arriving;
+    }
+
+    /// Whether the events that a peer reports for this time would be its history.
+    pub(crate) fn awaits_list(&self, ltime: u64, clock: u64) -> bool {
+        let skipped = self.first_recent(clock)..self.min_time;
+        let is_open = self.history == History::Arriving || !self.listed.contains(&ltime);
+        skipped.contains(&ltime) && is_open
+    }
+
+    /// Accepts a peer's events as the history of their times, unless that is complete already. The peer
+    /// must know no other events at those times.
+    pub(crate) fn list_history(&mut self, mut events: Vec<SeenEvent>, clock: u64) {
+        events.retain(|event| self.awaits_list(event.ltime, clock));
+        self.listed_version += u64::from(!events.is_empty());
+        self.listed.extend(events.iter().map(|event| event.ltime));
+        self.before.extend(events);
+    }
+
+    /// Increases whenever [`Self::seen`] gains events that were not delivered.
+    pub(crate) fn listed_version(&self) -> u64 {
+        self.listed_version
     }
 
     /// Notes that a peer has sent all of its recent events.
     pub(crate) fn note_history_known(&mut self) {
-        self.knows_history = true;
+        self.history = History::Received;
     }
 
-    /// Resumes from a previous run. Events up to `declined`, and the events in `seen`, are not
-    /// delivered again.
+    pub(crate) fn has_received_history(&self) -> bool {
+        self.history == History::Received
+    }
+
+    /// Resumes from a previous run. The times up to `declined` are skipped, and the events in `seen`
+    /// are not delivered again.
     pub(crate) fn restore(&mut self, newest: u64, declined: u64, seen: Vec<SeenEvent>) {
-        self.ignore_before(declined + 1);
-        self.restored_before = declined + 1;
+        self.min_time = self.min_time.max(declined + 1);
         self.newest = self.newest.max(newest);
         self.forgotten_before = self.forgotten_before.max(self.first_recent(newest + 1));
         self.counted_before = (newest > 0).then_some(newest + 1);
-        self.before
-            .extend(seen.into_iter().filter(|event| event.ltime > declined));
+        let times = seen.iter().map(|event| event.ltime);
+        self.listed.extend(times.filter(|ltime| *ltime <= declined));
+        self.before.extend(seen);
     }
 
-    /// The time up to which events are not delivered.
+    /// The last time that is skipped as history.
     pub(crate) fn declined(&self) -> u64 {
         self.min_time.saturating_sub(1)
     }
 
-    /// The recent events after that time that were delivered in this run or the previous run.
+    /// The recent events that were delivered in this run or the previous run, or listed as history. A
+    /// time has all of its events or none.
     pub(crate) fn seen(&self) -> Vec<SeenEvent> {
-        let first = self.first_recent(self.newest() + 1).max(self.min_time);
+        let first = self.first_recent(self.newest() + 1);
+        let is_complete = |ltime: u64| ltime >= self.min_time || self.listed.contains(&ltime);
         let now = self.slots().flat_map(|(ltime, events)| {
             events
                 .iter()
@@ -142,8 +197,22 @@ impl EventBuffer {
             .iter()
             .copied()
             .chain(now)
-            .filter(|event| event.ltime >= first)
+            .filter(|event| event.ltime >= first && is_complete(event.ltime))
             .collect()
+    }
+
+    /// Whether this node knows some events only by their digests.
+    pub(crate) fn has_bare_digests(&self) -> bool {
+        !self.before.is_empty()
+    }
+
+    /// The part of [`Self::seen`] for which the remembered events alone would be an incomplete history,
+    /// from this time on.
+    pub(crate) fn bare_digests(&self, from: u64) -> Vec<SeenEvent> {
+        let times = self.before.iter().map(|event| event.ltime).collect_set();
+        let mut events = self.seen();
+        events.retain(|event| event.ltime >= from && times.contains(&event.ltime));
+        events
     }
 
     /// The newest time at which an event was delivered or skipped as history.
@@ -213,6 +282,12 @@ impl EventBuffer {
             .map(|(ltime, slot)| (*ltime, &slot.events))
     }
 
+    /// Whether this event is remembered.
+    pub(crate) fn holds(&self, event: &UserEvent<'_>) -> bool {
+        let slot = self.slots.get(&event.ltime);
+        slot.is_some_and(|slot| slot.holds(event))
+    }
+
     /// Adds an event. `clock` must already be past its time. An event that is not recent is accepted
     /// only if it `may_be_late`.
     pub(crate) fn admit(
@@ -239,6 +314,10 @@ impl EventBuffer {
                 Verdict::Unwanted
             };
         }
+        // The event is not remembered, so that a state exchange can still show it to be new.
+        if !is_wanted && !self.may_be_from_lagging_sender(ltime, source, clock) {
+            return Verdict::Unwanted;
+        }
         let is_from_before =
             !self.before.is_empty() && self.before.remove(&SeenEvent::of(ltime, name, payload));
         let slot = self.slots.entry(ltime).or_insert_with(|| Slot {
@@ -246,14 +325,14 @@ impl EventBuffer {
             // Most times have one event.
             events: Vec::with_capacity(1),
         });
-        let events = &mut slot.events;
-        if events.iter().any(|(n, p)| **n == *name && **p == *payload) {
+        if slot.holds(event) {
             return Verdict::Duplicate;
         }
-        events.push((name.into(), Bytes::copy_from_slice(payload)));
+        slot.events
+            .push((name.into(), Bytes::copy_from_slice(payload)));
         self.bytes += EVENT_COST + name.len() + payload.len();
         self.enforce_limit(clock);
-        if !is_wanted && !self.is_from_lagging_sender(ltime, source, clock) {
+        if is_from_before && !is_wanted {
             return Verdict::Unwanted;
         }
         if is_from_before {
@@ -263,14 +342,15 @@ impl EventBuffer {
         Verdict::News
     }
 
-    /// Whether an unknown event is new, although its time lies in the skipped history. The clock of a
-    /// sender that was cut off is behind until its next state exchange.
-    ///
-    /// Differs from Serf: there, every member that has joined in the meantime drops such an event.
-    fn is_from_lagging_sender(&self, ltime: u64, source: Source, clock: u64) -> bool {
-        // A peer sends only the recent events, so older ones may be history without being known.
-        let known_from = self.first_recent(clock).max(self.restored_before);
-        source == Source::Gossip && self.knows_history && ltime >= known_from
+    /// Whether an event with a skipped time is new, unless this node knows it.
+    fn may_be_from_lagging_sender(&self, ltime: u64, source: Source, clock: u64) -> bool {
+        if self.listed.contains(&ltime) {
+            return true;
+        }
+        // No peer remembers this time, so only the source shows that the event was just sent. Older
+        // times may have a history that peers no longer send.
+        let is_unknown = self.has_received_history() && ltime >= self.first_recent(clock);
+        is_unknown && source == Source::Gossip
     }
 
     /// Forgets the events that are neither recent nor retained. Differs from Serf: there, a slot
@@ -295,6 +375,9 @@ impl EventBuffer {
             && event.ltime < self.forgotten_before.max(first_retained)
         {
             self.before.pop_first();
+        }
+        while self.listed.first().is_some_and(|it| *it < first_recent) {
+            self.listed.pop_first();
         }
     }
 
