@@ -177,3 +177,42 @@ fn a_join_of_two_clusters_skips_both_histories() {
         assert_eq!(delivered(&net), [""; 0], "{payload_bytes} bytes");
     }
 }
+
+fn send_many(net: &mut Net, count: usize) {
+    for number in 0..count {
+        send(net, SEED, &format!("later-{number}"), 0);
+        net.run(ms(20));
+    }
+}
+
+fn has_logged_missed_events(net: &Net) -> bool {
+    let notices = &net.nodes[SENDER].notices;
+    notices.iter().any(|it| it.kind == "user_events_missed")
+}
+
+#[test]
+fn a_sender_that_is_too_far_behind_logs_a_loss() {
+    let (mut net, sender) = cluster(1);
+    join(&mut net, &[SEED]);
+    send_many(&mut net, 600);
+    send_while_cut_off(&mut net, sender);
+    assert!(net.run_until(ms(120_000), has_logged_missed_events));
+}
+
+#[test]
+fn a_gap_that_a_restart_of_all_other_members_leaves_is_logged_once_it_is_old() {
+    let mut net = Net::joined(2);
+    send(&mut net, SEED, "handled", 0);
+    net.run(ms(2_000));
+    let absent = stop(&mut net, SENDER);
+    net.run(ms(60_000));
+    send_history(&mut net, SEED, 1);
+    let snapshot = stop(&mut net, SEED);
+    start_with(&mut net, SEED, snapshot);
+    start_with(&mut net, SENDER, absent);
+    net.run(ms(2_000));
+
+    send_many(&mut net, 512);
+    assert!(net.run_until(ms(60_000), has_logged_missed_events));
+    assert_eq!(net.nodes[SENDER].node.counters().user_events_missed, 20);
+}

@@ -71,6 +71,21 @@ async fn a_killed_node_rejoins_its_cluster_without_duplicate_events() {
 }
 
 #[tokio::test]
+async fn the_events_that_a_join_skips_are_written_to_the_snapshot() {
+    let directory = tempdir().unwrap();
+    let a = start("a").await;
+    a.user_event("old", "", Coalesce::No).await.unwrap();
+    let (b, _) = first_life("b", &directory).await;
+    let seeds = [a.local_addr().to_string()];
+    b.join_with(seeds, Replay::Ignore).await.unwrap();
+    b.shutdown().await;
+
+    let text = fs::read_to_string(directory.path().join("b")).unwrap();
+    let is_history = |line: &str| line.starts_with("# declined: 1 ");
+    assert!(text.lines().any(is_history), "{text}");
+}
+
+#[tokio::test]
 async fn a_node_that_left_restarts_alone_unless_configured_to_rejoin() {
     let directory = tempdir().unwrap();
     let a = start("a").await;
