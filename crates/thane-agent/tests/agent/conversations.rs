@@ -429,7 +429,8 @@ fn leaving_agents_answer_as_recorded() {
     // Differs from Serf, where the second client cuts the first one's leave short.
     assert_eq!(steps.pop(), Some(json!({"closed": true})));
     first.run(&steps, "leave_first_client", |_moment| {});
-    pair.alpha.wait_for("Graceful leave triggered");
+    // The agent logs the request before the leave begins, so the second client could still overtake it.
+    pair.alpha.wait_for("requesting graceful leave from Serf");
     second.run(
         &recordings.steps("leave_second_client"),
         "leave_second_client",
