@@ -23,9 +23,9 @@
 //! * `# lost: NAME ADDRESS`: a failed member that was reaped.
 //! * `# incarnation: N`: the node's own incarnation.
 //! * `# seen: TIME DIGEST`: a delivered user event.
-//! * `# declined: TIME`: all events up to this time were delivered or skipped.
-//! * `# declined: TIME DIGEST...`: at this declined time, only these events were. Ignored once the
-//!   declined time rises.
+//! * `# declined: TIME`: events up to this time count as history.
+//! * `# declined: TIME DIGEST...`: the whole history of one such time, so any other event with that
+//!   time is new. Ignored once the declined time rises.
 //!
 //! Source: Serf `snapshot.go`.
 
@@ -74,8 +74,8 @@ pub struct Marks {
     pub member: u64,
     /// The latest time of a user event that was delivered or skipped.
     pub event: u64,
-    /// All user events up to this time were delivered or skipped. Later events that were delivered
-    /// are in [`Restored::seen`].
+    /// User events up to this time count as history, unless [`Restored::seen`] shows one to be new.
+    /// Later events that were delivered are there too.
     pub declined: u64,
     /// The latest time of a query that was delivered or skipped.
     pub query: u64,
