@@ -19,6 +19,7 @@
 
 mod children;
 mod group;
+mod handling;
 mod invoke;
 mod lane;
 
@@ -28,6 +29,7 @@ use std::time::Duration;
 
 pub(crate) use children::reap_orphans;
 pub(crate) use group::Group;
+pub(crate) use handling::Handling;
 use invoke::Payload;
 use lane::{Lane, Mark};
 use thane::CollectExt;

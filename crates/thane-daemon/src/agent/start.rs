@@ -25,9 +25,7 @@ use super::settings::{Place, Settings};
 use super::{address, dev, keyring_file};
 use crate::events::deliver_events;
 use crate::events::hub::Timing;
-use crate::events::kv::Watched;
-use crate::events::topics::Followed;
-use crate::handlers::{HandlerSpec, Handlers};
+use crate::handlers::{HandlerSpec, Handling};
 use crate::history::Recording;
 use crate::logging::{Console, Log};
 use crate::mdns::{self, MdnsConfig, MdnsHandle};
@@ -59,17 +57,10 @@ pub(super) struct Running {
     pub(super) discovery: Option<MdnsHandle>,
     /// Event delivery. Finishes once the node has stopped.
     pub(super) events: JoinSet<()>,
-    /// The running handlers; replaced on a reload.
-    pub(super) handlers: Arc<Handlers>,
-    /// The tasks that run the handlers' event queues (lanes). They finish once event delivery has
-    /// stopped and the handlers are dropped.
-    pub(super) lanes: JoinSet<()>,
+    /// The event handlers. They stop when dropped.
+    pub(super) handling: Handling,
     /// The local voter, if any. Stops when dropped.
     pub(super) order: Option<Order>,
-    /// The topic subscriptions that feed handlers. Stops when dropped.
-    pub(super) followed: Followed,
-    /// The key watches that feed handlers. Stops when dropped.
-    pub(super) watched: Watched,
     /// The HTTP and DNS servers. They stop when dropped.
     pub(super) serving: Serving,
     pub(super) history: Recording,
@@ -147,31 +138,16 @@ pub(super) async fn start(
     let (discovery, server, serving) = or_shut_down(&agent.node, listening.await).await?;
     let history = Recording::start(&agent.node, &agent.journal, settings.data_dir.as_deref()).await;
     console.output(&format!("Starting {title} RPC..."));
-    let mut lanes = JoinSet::new();
-    let handlers = Arc::new(Handlers::start(
-        &settings.handlers,
-        settings.handler_timeout,
-        &agent,
-        &mut lanes,
-    ));
     agent
         .hub
         .subscribe(Timing::Immediate, Arc::new(metrics.clone()));
-    agent
-        .hub
-        .subscribe(Timing::Coalesced, Arc::clone(&handlers) as _);
-    let mut followed = Followed::default();
-    followed.follow(
-        &HandlerSpec::topics(&settings.handlers),
-        &agent.node,
-        &agent.hub,
-    );
-    let mut watched = Watched::new(settings.data_dir.as_deref(), agent.key_space);
-    watched.watch(
-        &HandlerSpec::keys(&settings.handlers),
-        &agent.node,
-        &agent.hub,
-    );
+    let handling = Handling::start(
+        &settings.handlers,
+        settings.handler_timeout,
+        settings.data_dir.as_deref(),
+        &agent,
+    )
+    .await;
     let mut delivery = JoinSet::new();
     let own_name = agent.node.name().to_owned();
     let catalog = agent.node.services().catalog().clone();
@@ -212,11 +188,8 @@ pub(super) async fn start(
         server: clients,
         discovery,
         events: delivery,
-        handlers,
-        lanes,
+        handling,
         order,
-        followed,
-        watched,
         serving,
         history,
         rpc_addr,

@@ -26,16 +26,11 @@ use super::settings::Settings;
 use super::signals::{self, Caught, Held, Signals};
 use super::start::{Running, discover, start};
 use super::{config, operator_keys, preflight, serving, validation};
-use crate::handlers::{HandlerSpec, reap_orphans};
+use crate::handlers::reap_orphans;
 use crate::logging::{Console, Log, LogLevel, SyslogSink};
 use crate::metrics::Metrics;
 use crate::operations::agent::Leaving;
 use crate::systemd;
-
-/// Maximum time for pending handlers to finish after the node has stopped. The node's own leave is
-/// an event too, which scripts use to remove a service from a load balancer. Without this wait,
-/// events that the snapshot marks as delivered would be lost.
-const LAST_EVENTS_LIMIT: Duration = Duration::from_secs(2);
 
 /// Maximum time for the writes in flight to finish before the node stops.
 const DRAIN_LIMIT: Duration = Duration::from_secs(3);
@@ -363,6 +358,7 @@ impl<'a> Supervisor<'a> {
             systemd::record_termination();
         }
         if caught != Caught::Hangup {
+            self.running.handling.expect_stop();
             self.running.agent.node.hand_over_leadership().await;
         }
         match caught {
@@ -623,28 +619,15 @@ impl<'a> Supervisor<'a> {
         None
     }
 
-    /// Routes future events to the new handlers. Events already queued for the old handlers still
-    /// run, and run first.
     fn replace_handlers(&mut self, new: &Settings) {
         let unchanged = new.handlers == self.latest.handlers;
         if unchanged && new.handler_timeout == self.latest.handler_timeout {
             return;
         }
         let Running {
-            agent,
-            handlers,
-            lanes,
-            followed,
-            watched,
-            ..
+            agent, handling, ..
         } = &mut self.running;
-        let successor =
-            Arc::new(handlers.replace(&new.handlers, new.handler_timeout, agent, lanes));
-        let former = std::mem::replace(handlers, Arc::clone(&successor));
-        agent.hub.succeed(former, successor);
-        agent.list_handlers(HandlerSpec::list(&new.handlers));
-        followed.follow(&HandlerSpec::topics(&new.handlers), &agent.node, &agent.hub);
-        watched.watch(&HandlerSpec::keys(&new.handlers), &agent.node, &agent.hub);
+        handling.replace(&new.handlers, new.handler_timeout, agent);
     }
 
     /// Resets the tags to the configured values, discarding changes made by clients, as in Serf.
@@ -671,16 +654,13 @@ impl<'a> Supervisor<'a> {
             mut server,
             mut events,
             discovery,
-            handlers,
-            mut lanes,
+            mut handling,
             order,
-            followed,
-            watched,
             history,
             ..
         } = self.running;
-        // Stop joining, and stop passing events to handlers.
-        drop((discovery, handlers, followed));
+        drop(discovery);
+        handling.begin_stop(agent.leaving() == Leaving::Done);
         info!(target: "agent", "requesting serf shutdown");
         if agent.leaving() != Leaving::Done {
             warn!(target: "thane::serf", "Shutdown without a Leave");
@@ -715,15 +695,7 @@ impl<'a> Supervisor<'a> {
         // These tasks finish promptly, and the log should include the node's last events.
         while events.join_next().await.is_some() {}
         // If the leave was cut short, exit immediately.
-        if agent.leaving() != Leaving::UnderWay {
-            let last_events = async { while lanes.join_next().await.is_some() {} };
-            if timeout(LAST_EVENTS_LIMIT, last_events).await.is_err() {
-                warn!(target: "agent", "Handlers are still running; exiting without waiting for them");
-            }
-        }
-        watched.stop().await;
-        // This kills scripts that have a timeout. Other scripts outlive the agent, as in Serf.
-        lanes.shutdown().await;
+        handling.finish(agent.leaving() != Leaving::UnderWay).await;
         info!(target: "agent", "shutdown complete");
     }
 }
