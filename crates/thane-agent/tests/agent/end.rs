@@ -67,7 +67,7 @@ fn a_second_signal_ends_a_leave_with_1() {
 }
 
 #[test]
-fn sighup_reloads_and_discards_tags_set_over_rpc() {
+fn sighup_reloads_and_keeps_tags_set_over_rpc() {
     let agent = Agent::start(&["-node=alone", "-tag=a=1"]);
     let mut client = agent.client();
     let tags = Some([("b".to_owned(), "2".to_owned())].into());
@@ -79,7 +79,7 @@ fn sighup_reloads_and_discards_tags_set_over_rpc() {
     agent.wait_for("==> Caught signal: hangup\n==> Reloading configuration...\n");
     agent.wait_for("agent: configuration reloaded");
     let stats = client.ask(3, &Request::Stats, 2);
-    assert_eq!(stats[1]["tags"], json!({"a": "1"}));
+    assert_eq!(stats[1]["tags"], json!({"a": "1", "b": "2"}));
 }
 
 #[test]

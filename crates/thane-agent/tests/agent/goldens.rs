@@ -82,6 +82,12 @@ const DIFFERENT: &[Different] = &[
         says: "agent: shutdown complete",
     },
     Different {
+        name: "hup_resets_runtime_tags",
+        why: "tags that were set at run time survive a reload",
+        differences: &["a=1,b=2"],
+        says: "agent: shutdown complete",
+    },
+    Different {
         name: "discover_banner",
         why: "an agent does not discover and join itself",
         differences: &[
@@ -517,6 +523,8 @@ impl Host {
             let is_stats = step["cli"][1] == "info";
             let same = if is_stats {
                 found.contains(&handlers_of(&expected))
+            } else if step["cli"][1] == "members" {
+                found == expected
             } else {
                 found.starts_with(&expected)
             };

@@ -10,6 +10,7 @@ use thane_test_support::{ensure, wait_for};
 use thane_wire::rpc::Request;
 
 use crate::support::Agent;
+use crate::support::commands::try_command;
 use crate::support::rpc::Client;
 
 /// A directory with a configuration file that can be replaced.
@@ -255,4 +256,20 @@ fn a_file_that_cannot_be_read_to_its_end_holds_up_no_agent() {
         begun.elapsed()
     );
     agent.wait_for("Failed to reload configs");
+}
+
+#[test]
+fn a_reload_keeps_the_tags_that_clients_have_changed() {
+    let config = Config::new(r#"{"tags": {"role": "web", "serving": "yes", "v": "1"}}"#);
+    let agent = Agent::start(&["-node=alpha", &config.flag()]);
+    assert!(try_command(&agent, &["tags", "-set=drained=yes", "-delete=serving"]).0);
+    let reload = |version: &str| {
+        config.replace(&json!({"tags": {"serving": "yes", "v": version}}).to_string());
+        let (succeeded, _) = try_command(&agent, &["reload"]);
+        let stats = agent.client().ask(2, &Request::Stats, 2);
+        (succeeded, stats[1]["tags"].clone())
+    };
+    let unchanged = json!({"drained": "yes", "role": "web", "v": "1"});
+    assert_eq!(reload(&"too long ".repeat(100)), (false, unchanged));
+    assert_eq!(reload("2"), (true, json!({"drained": "yes", "v": "2"})));
 }

@@ -2,6 +2,7 @@
 //! match Serf's agent.
 
 mod operations;
+mod tags;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -77,8 +78,9 @@ pub(crate) struct Agent {
     pub(crate) persist_tags: Option<PersistTags>,
     /// The node's protocol version, which limits its tags.
     pub(crate) protocol: u8,
-    /// Locked while tags change, so that no concurrent change is lost.
-    tags_change: tokio::sync::Mutex<()>,
+    /// The configured tags that are in effect, or `None` until the tags first change. Locked while
+    /// they change, so that no concurrent change is lost.
+    configured_tags: tokio::sync::Mutex<Option<Tags>>,
     /// The writes of RPC and HTTP clients, which finish before the node stops.
     pub(crate) drain: thane_http::Drain,
     pub(crate) admission: Admission,
@@ -151,7 +153,7 @@ impl Agent {
             metrics: None,
             persist_tags: None,
             protocol: PROTOCOL_MAX,
-            tags_change: tokio::sync::Mutex::new(()),
+            configured_tags: tokio::sync::Mutex::default(),
             drain: thane_http::Drain::default(),
             leaving: watch::Sender::new(Leaving::NotYet),
             shutdown: watch::Sender::new(false),
@@ -373,20 +375,32 @@ impl Agent {
     /// # Errors
     /// Serf's message, if the tags are too large or could not be announced.
     async fn change_tags(&self, set: Tags, delete: &[String]) -> Result<(), Error> {
-        let _change = self.tags_change.lock().await;
+        let mut configured = self.configured_tags.lock().await;
         let mut tags = self.node.tags().await;
+        configured.get_or_insert_with(|| tags.clone());
         tags.retain(|key, _value| !delete.contains(key));
         tags.extend(set);
         self.replace_tags(tags).await
     }
 
-    /// Replaces all tags.
+    /// Replaces the configured tags, and keeps the changes that clients have made.
     ///
     /// # Errors
     /// Same as [`change_tags`](Self::change_tags).
-    pub(crate) async fn set_tags(&self, tags: Tags) -> Result<(), Error> {
-        let _change = self.tags_change.lock().await;
-        self.replace_tags(tags).await
+    pub(crate) async fn set_tags(&self, new: Tags) -> Result<(), Error> {
+        let mut configured = self.configured_tags.lock().await;
+        let current = self.node.tags().await;
+        let before = configured.get_or_insert_with(|| current.clone());
+        let tags = tags::reconfigured(&current, before, &new);
+        let mut result = Ok(());
+        if tags != current {
+            result = self.replace_tags(tags.clone()).await;
+        }
+        // Tags that could not be announced in time are in effect anyway.
+        if result.is_ok() || self.node.tags().await == tags {
+            *before = new;
+        }
+        result
     }
 
     /// Persists the tags and announces them. Tags that are too large are neither persisted nor
