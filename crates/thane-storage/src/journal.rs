@@ -5,7 +5,9 @@
 //! it to the database in the background, while the other half receives new records.
 //!
 //! At every start, including after a crash, the records that are missing from the database are
-//! replayed.
+//! replayed. A power loss can leave the last record incomplete, so an invalid last record is
+//! dropped. That would also hide damage, so a journal that is closed cleanly ends with a *closing
+//! record*, which states the number of the last record.
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -34,6 +36,9 @@ const BLOCK: usize = 4096;
 /// The size of a record header: the journal's ID, the record's number, length and checksum, and a
 /// checksum of the header.
 const HEAD: usize = 28;
+/// A closing record is a header without contents, whose journal ID is XORed with this mark. It is
+/// therefore never replayed. The last byte is the version of its format.
+const CLOSING: u64 = u64::from_le_bytes(*b"closed/1");
 
 /// The table in which the database tracks its journal.
 const JOURNAL: TableDefinition<'_, &str, u64> = TableDefinition::new("journal");
@@ -553,6 +558,31 @@ impl Journal {
         self.unless_failed(Self::checkpoint)?;
         Ok(&self.shared.database)
     }
+
+    /// Waits for all checkpoints, and writes a closing record if some records are only in the
+    /// journal. It takes no number, and stays true after the journal is opened again.
+    fn close(&mut self) -> Result<(), redb::Error> {
+        self.wait()?;
+        if self.has_failed || self.fresh.is_empty() {
+            return Ok(());
+        }
+        let is_full = self.fresh.end == begin_of(self.half + 1, self.shared.size);
+        let at = if is_full {
+            // The database has all records of the other half by now.
+            begin_of(1 - self.half, self.shared.size)
+        } else {
+            self.fresh.end
+        };
+        let head = Head {
+            number: self.last,
+            length: 0,
+            checksum: 0,
+        };
+        let mut block = [0; BLOCK];
+        block[..HEAD].copy_from_slice(&head.bytes(self.shared.id ^ CLOSING));
+        self.shared.file.write(at as u64, &block).map_err(failed)?;
+        self.shared.file.sync_data().map_err(failed)
+    }
 }
 
 /// Runs on a checkpoint's thread after the checkpoint, and receives its result.
@@ -575,8 +605,9 @@ fn join(checkpoint: JoinHandle<Result<(), redb::Error>>) -> Result<(), redb::Err
 impl Drop for Journal {
     /// Waits until no thread uses the files.
     fn drop(&mut self) {
-        // Records that were not checkpointed stay in the journal.
-        _ = self.wait();
+        // Records that were not checkpointed stay in the journal. If this fails, the files are left
+        // as after a crash.
+        _ = self.close();
     }
 }
 
@@ -764,7 +795,12 @@ fn new_records(halves: &[u8], id: u64, last: u64) -> Result<Vec<&[u8]>, JournalE
     // After a power loss, the last record may be incomplete, but no record can follow it.
     let next = last + found.len() as u64 + 1;
     let is_later = |block: &[u8]| Head::read(block, id).is_some_and(|head| head.number > next);
-    if halves.chunks(BLOCK).any(is_later) || found.last().is_some_and(|(number, _)| *number >= next)
+    let was_complete =
+        |block: &[u8]| Head::read(block, id ^ CLOSING).is_some_and(|head| head.number >= next);
+    if halves
+        .chunks(BLOCK)
+        .any(|block| is_later(block) || was_complete(block))
+        || found.last().is_some_and(|(number, _)| *number >= next)
     {
         return Err(JournalError::Damaged(format!(
             "its journal is damaged: record {next} is missing"

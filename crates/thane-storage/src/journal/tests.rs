@@ -248,3 +248,56 @@ fn a_new_database_takes_no_old_journal() {
     drop(journal);
     assert_eq!(rows(&mut scratch.open().unwrap()), [(9, 1)]);
 }
+
+#[test]
+fn a_damaged_last_record_is_reported_after_a_clean_stop_and_dropped_after_a_crash() {
+    let per_half = (HALF / BLOCK) as u64;
+    // The last record is in the middle or at the end of either half.
+    for last in [2, per_half, per_half + 2, 2 * per_half] {
+        let scratch = Scratch::new();
+        let mut journal = scratch.open().unwrap();
+        journal.waits = true;
+        (1..=last).for_each(|row| commit(&mut journal, row, 10));
+        let crashed = scratch.files();
+        drop(journal);
+        let closed = scratch.files();
+        let count = || rows(&mut scratch.open().unwrap()).len() as u64;
+
+        // In the record's header, and in its contents.
+        for offset in [9, HEAD + 9] {
+            let damaged = |files: &[Vec<u8>; 2]| {
+                let mut files = files.clone();
+                files[1][last as usize * BLOCK + offset] ^= 1;
+                files
+            };
+            scratch.put_back(&damaged(&closed));
+            assert_eq!(
+                scratch.refused(),
+                format!("its journal is damaged: record {last} is missing")
+            );
+            scratch.put_back(&damaged(&crashed));
+            assert_eq!(count(), last - 1);
+        }
+        scratch.put_back(&closed);
+        assert_eq!(count(), last);
+    }
+}
+
+#[test]
+fn the_closing_record_of_an_earlier_run_does_not_make_a_torn_record_an_error() {
+    let scratch = Scratch::new();
+    scratch.crash_after(1..=3);
+    let mut files = scratch.crash_after(4..=4);
+    files[1][BLOCK + HEAD] ^= 1;
+    scratch.put_back(&files);
+    assert_eq!(rows(&mut scratch.open().unwrap()).len(), 3);
+}
+
+#[test]
+fn a_closing_record_of_the_first_version_is_still_read() {
+    let mut halves = vec![0; 2 * BLOCK];
+    // Journal 1 was closed after record 7.
+    halves[..HEAD].copy_from_slice(b"blosed/1\x07\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\xaa\x97\x5c\x06");
+    assert!(new_records(&halves, 1, 7).unwrap().is_empty());
+    assert!(new_records(&halves, 1, 6).is_err());
+}
