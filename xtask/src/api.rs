@@ -16,8 +16,8 @@ use std::{
 };
 
 /// The last release. It has passed this check itself, so it stands for the earlier ones too.
-const RELEASED_VERSION: &str = "0.1.3";
-pub(crate) const RELEASED_COMMIT: &str = "8853a7f5";
+const RELEASED_VERSION: &str = "0.1.4";
+pub(crate) const RELEASED_COMMIT: &str = "d436a892";
 
 /// The crates with a stable interface.
 const LIBRARIES: [&str; 11] = [

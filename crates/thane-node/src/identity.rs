@@ -36,6 +36,7 @@
 
 mod file;
 mod handle;
+mod provenance;
 mod signing;
 mod token;
 

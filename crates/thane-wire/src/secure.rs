@@ -147,7 +147,7 @@ pub enum Refusal {
     /// The key that signed the join token is not among the operator keys.
     #[error(
         "the join token was signed by an operator key that is not trusted; give all members the \
-         same operator_public_keys"
+         same operator_public_keys, and move aside any data directory from another cluster"
     )]
     UntrustedOperator,
     /// A signature is invalid, or was made for another key or name.

@@ -14,7 +14,8 @@ const NEW_TOKEN: &str = "\
     If it was revoked or its token was closed, restart the agent with a new file from \
     'thane init', or with a token from 'thane identity token' in join_token_file. If the machine \
     was compromised, delete its data directory first. If an operator key is not trusted, give all \
-    agents the same operator_public_keys.";
+    agents the same operator_public_keys. If they have them, this agent's data directory is from \
+    another cluster: stop the agent, and move the directory aside.";
 
 /// A section that lists members, and the finding for it.
 struct Listing {

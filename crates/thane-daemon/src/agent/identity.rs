@@ -159,15 +159,21 @@ impl IdentitySettings {
         errors: &mut Vec<String>,
     ) {
         let token = self.token().ok().flatten();
-        let record = self
+        let mut record = self
             .token_record_file()
             .and_then(|path| read_token_record(&path));
-        // With another token, the agent would create a new identity.
-        let record = record.filter(|record| {
-            token
-                .as_ref()
-                .is_none_or(|token| record.id()[..] == token.id())
-        });
+        // With another token, the agent would create a new identity, unless its data may be from
+        // another cluster.
+        let replaced =
+            record.take_if(|record| token.as_ref().is_some_and(|it| record.id()[..] != it.id()));
+        let former = replaced.map(|record| OperatorPublicKey(*record.signer()));
+        if let Some(key) = former.filter(|key| !keys.contains(key)) {
+            warnings.push(format!(
+                "Warning: the data directory was written under the operator key {key}, which is \
+                 not in operator_public_keys, so only its own cluster admits this agent; to join \
+                 another cluster, move the data directory aside"
+            ));
+        }
         match (
             record.map(|record| OperatorPublicKey(*record.signer())),
             token.map(|token| token.signer()),

@@ -5,8 +5,11 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use thane_core::identity::{Identity, Mode, PublicKey};
+use thane_core::operator::Record;
 
+use super::provenance;
 use super::token::{JoinToken, format_key, read_secret, write_secret};
+use crate::access::OperatorPublicKey;
 use crate::error::StartError;
 use crate::files;
 use crate::system::random;
@@ -26,8 +29,14 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Reads the member's identity, or makes one with the token and stores it.
-    pub(crate) fn load(&self, name: &str) -> Result<Identity, StartError> {
+    /// Reads the member's identity, or makes one with the token and stores it. `records` returns the
+    /// member's persisted operator records, which show whether its data may be used with that token.
+    pub(crate) fn load(
+        &self,
+        name: &str,
+        trusted: &[OperatorPublicKey],
+        records: impl FnOnce() -> Result<Vec<Record>, StartError>,
+    ) -> Result<Identity, StartError> {
         let path = self.path.display();
         match (open(&self.path)?, &self.token) {
             (Some(stored), token)
@@ -38,7 +47,12 @@ impl Settings {
             {
                 Ok(stored)
             }
-            (stored, Some(token)) => self.enroll(name, token, stored.as_ref()),
+            (stored, Some(token)) => {
+                match provenance::former_operator(&records()?, trusted, stored.as_ref(), token) {
+                    Some(key) => keep_identity(name, stored, key),
+                    None => self.enroll(name, token, stored.as_ref()),
+                }
+            }
             (Some(stored), None) => {
                 let owner = stored.credential().name();
                 let names = stored.credential().grant().names();
@@ -103,6 +117,21 @@ impl Settings {
         tracing::info!(target: "thane::serf", kind = "identity_created", "{verb} the member key {key} with the role {role} in {}", self.path.display());
         Ok(identity)
     }
+}
+
+/// Ignores a new join token, because the member's data was written under the `former` operator key.
+fn keep_identity(
+    name: &str,
+    stored: Option<Identity>,
+    former: OperatorPublicKey,
+) -> Result<Identity, StartError> {
+    let problem = provenance::explain(former);
+    let Some(identity) = stored.filter(|stored| stored.credential().name() == name) else {
+        return Err(StartError::Identity { problem });
+    };
+    tracing::warn!(target: "thane::serf", kind = "identity_kept", "{problem}. This member keeps its previous identity, which only its own cluster \
+         admits. If it joins, the new join token takes effect at the next start");
+    Ok(identity)
 }
 
 fn create(name: &str, token: &JoinToken) -> Result<Identity, StartError> {
@@ -179,7 +208,9 @@ mod tests {
             path: file(directory),
             token: token.cloned(),
         };
-        settings.load(name).map_err(|error| error.to_string())
+        settings
+            .load(name, &[], || Ok(Vec::new()))
+            .map_err(|error| error.to_string())
     }
 
     fn token(names: &str) -> JoinToken {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use thane_core::identity::Mode;
 use thane_core::kv::{self, Kv};
-use thane_core::operator::{self, Operator};
+use thane_core::operator::{self, Operator, Record};
 use thane_core::relocation::{Origin, Plan};
 use thane_core::services::{self, Services};
 use thane_core::{
@@ -12,7 +12,7 @@ use thane_core::{
 };
 
 use super::topic_budget;
-use crate::access::Access;
+use crate::access::{Access, OperatorPublicKey};
 use crate::driver::AdmissionState;
 use crate::error::StartError;
 use crate::recorded_node::RecordedNode;
@@ -105,9 +105,10 @@ impl Builder {
         if self.has_typed_errors {
             core.use_typed_errors();
         }
-        let identity = load_identity(&mut startup, &settings.identity, &core.config().name)?;
-
         let mut storage = settings.storage;
+        let name = &core.config().name;
+        let identity = load_identity(&mut startup, &settings.identity, name, storage.as_mut())?;
+
         let started = startup.run(
             |layer, from| match &mut storage {
                 Some(storage) => storage.rows_from(layer, from, COMMAND_BYTES).map(Some),
@@ -148,6 +149,7 @@ fn load_identity(
     startup: &mut Startup,
     settings: &identity::Settings,
     name: &str,
+    storage: Option<&mut Box<dyn Storage>>,
 ) -> Result<Option<(AdmissionState, Tls)>, StartError> {
     let mode = settings.mode;
     let failed = |problem| StartError::Identity { problem };
@@ -159,7 +161,14 @@ fn load_identity(
             "identities require at least one operator key".to_owned(),
         ));
     }
-    let identity = settings.load(name)?;
+    let trusted = startup.operator_keys.iter().copied().map(OperatorPublicKey);
+    let records = || {
+        let rows = storage.map_or(Ok(Vec::new()), |storage| storage.rows(operator::NUMBER));
+        let rows = rows.map_err(unreadable)?;
+        let records = rows.iter().filter_map(|(_, row)| Record::decode(row).ok());
+        Ok(records.collect())
+    };
+    let identity = settings.load(name, &trusted.collect::<Vec<_>>(), records)?;
     let tls = Tls::new(identity.seed()).map_err(|error| failed(error.to_string()))?;
     let admission = AdmissionState::new(identity.credential().clone(), mode);
     startup.identity = Some((identity, mode));
