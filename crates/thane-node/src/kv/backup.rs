@@ -3,7 +3,9 @@
 use bytes::Bytes;
 pub use thane_core::kv::RESETS_PREFIX;
 use thane_core::kv::backup::{BackupAnswer, BackupCommand};
-pub use thane_core::kv::backup::{SavedKey, SavedPart, check_history, parts, version};
+pub use thane_core::kv::backup::{
+    CounterTotal, SavedKey, SavedPart, check_history, parts, version,
+};
 use thane_core::kv::{NUMBER, SHARED_NUMBER, SYSTEM_NUMBER};
 use thane_wire::wire;
 
@@ -60,6 +62,19 @@ pub async fn merge(
         .await?;
     }
     execute(kv, &BackupCommand::Finish).await.map(drop)
+}
+
+/// Sets the values of counters. Unlike increments, concurrent calls on several members do not add
+/// up.
+///
+/// # Errors
+/// If a key has another type, the store is full, or the disk fails.
+pub async fn set_counters(kv: &Kv, counters: Vec<CounterTotal>) -> Result<(), Error> {
+    kv.node.ensure_admitted()?;
+    let now = kv.node.host().unix_ms();
+    execute(kv, &BackupCommand::Correct { now, counters })
+        .await
+        .map(drop)
 }
 
 async fn execute(kv: &Kv, command: &BackupCommand) -> Result<Bytes, Error> {

@@ -4,6 +4,8 @@
 //! away then finds the writes that it knows, so it neither doubles a counter nor revives a deleted
 //! key. This module is for Thane's own crates.
 
+mod corrections;
+
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -11,6 +13,8 @@ use bytes::Bytes;
 use thane_wire::wire::{self, Flat, Unbounded, wire};
 use thane_wire::{CollectExt, DecodeError, Error};
 
+pub(super) use self::corrections::CORRECTION_DAY;
+pub use self::corrections::CounterTotal;
 use super::contents::Contents;
 use super::counters::Reset;
 use super::entry::{Value, version_of};
@@ -19,6 +23,7 @@ use super::lineage::Lineage;
 use super::messages::is_key;
 use super::overflow::Overflow;
 use super::replica::Replica;
+use super::shared::{DIRECTORY_PREFIX, Scope};
 use super::write::{Dot, Kind, Payload, Write};
 use super::{Kv, View};
 use crate::compat::v0_1_1::Branches;
@@ -31,7 +36,7 @@ use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupCommand {
     /// Returns the history of the keys with this prefix. Read the keys afterward, so that none that
-    /// it covers is missing.
+    /// it covers is missing. The history of the shared store omits the directory of cells.
     Save {
         /// The wall-clock time, in milliseconds since 1970.
         now: u64,
@@ -58,6 +63,13 @@ pub enum BackupCommand {
         key: String,
         /// The version that the counter must have. Otherwise, nothing changes.
         expects: Option<u64>,
+    },
+    /// Sets the values of counters. If members do this concurrently, only one of them has an effect.
+    Correct {
+        /// The wall-clock time, in milliseconds since 1970.
+        now: u64,
+        /// The counters. Their keys must not have another type.
+        counters: Vec<CounterTotal>,
     },
 }
 
@@ -121,7 +133,8 @@ impl DotRange {
 }
 
 wire! {
-    enum BackupCommand { 96 Save { now, prefix }, 97 Begin { history }, 98 Merge { now, keys: Unbounded }, 99 Finish, 100 Absorb { key, expects } }
+    enum BackupCommand { 96 Save { now, prefix }, 97 Begin { history }, 98 Merge { now, keys: Unbounded }, 99 Finish, 100 Absorb { key, expects },
+        101 Correct { now, counters: Unbounded } }
     struct BackupAnswer { history, number }
     struct SavedKey[3] { key, value, writes }
     struct SavedWrites { writes: Unbounded }
@@ -245,6 +258,10 @@ impl Command for BackupCommand {
                         .try_for_each(|key| replica.merge_saved(cx, contents, key))?;
                 }
                 Self::Finish => replica.finish_restore(cx),
+                Self::Correct { now, counters } => {
+                    replica.set_clock(cx.now(), now);
+                    replica.correct(cx, contents, &counters)?;
+                }
                 Self::Absorb { key, expects } => {
                     if expects.is_none_or(|it| it == contents.find(&key).map_or(0, Key::version)) {
                         replica.absorb_parts(cx, contents, &key);
@@ -274,11 +291,13 @@ impl Replica {
                 writes: save_writes(contents, key, None),
             }));
             branches = self.legacy.horizons.branches();
-        } else {
+        }
+        let is_shared = self.scope == Scope::Fleet;
+        if is_shared || !prefix.is_empty() {
             // A restore would otherwise report the live writes of other keys as deleted.
-            let others = contents
-                .from(Bound::Unbounded)
-                .filter(|key| !key.name.starts_with(prefix));
+            let others = contents.from(Bound::Unbounded).filter(|key| {
+                !key.name.starts_with(prefix) || is_shared && key.name.starts_with(DIRECTORY_PREFIX)
+            });
             for dot in others.flat_map(Key::dots) {
                 seen.remove(dot.writer, &(dot.number..dot.number + 1));
             }

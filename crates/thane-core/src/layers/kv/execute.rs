@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Kv;
+use super::backup::CORRECTION_DAY;
 use super::command::{Action, Edit, KvAnswer, KvCommand, Status};
 use super::contents::Contents;
 use super::counters::RESETS_PREFIX;
@@ -17,8 +18,7 @@ use super::replica::Replica;
 use super::shared::{DIRECTORY_PREFIX, Parameters, Scope};
 use super::write::{Dot, Kind, Payload, Write};
 use crate::Error;
-use crate::compat::v0_1_1::keeps_writers;
-use crate::compat::v0_1_1::{DAY, FOLD_PREFIX};
+use crate::compat::v0_1_1::{DAY, keeps_writers};
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
 use crate::layers::replication::Verdict;
@@ -218,7 +218,7 @@ impl Replica {
     }
 
     /// Checks that the edits can be applied in sequence.
-    fn check(
+    pub(super) fn check(
         &self,
         cx: &LayerContext<'_>,
         contents: &Contents,
@@ -386,18 +386,20 @@ impl Replica {
         })
     }
 
+    /// Draws the 48 random bits of a writer ID.
+    pub(super) fn writer_bits(&self, cx: &mut LayerContext<'_>) -> u64 {
+        let random = u64::from(cx.random()) << 32 | u64::from(cx.random());
+        // Clones of one memory image draw the same random number, but are unlikely to do so at the
+        // same time.
+        mix(random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)) >> 16
+    }
+
     /// Allocates the dot for a new write. Each process is a separate writer, so no dot repeats even
     /// if the disk is lost.
     pub(super) fn next_dot(&mut self, cx: &mut LayerContext<'_>) -> Dot {
         if self.writer() == 0 {
             let day = self.clock(cx.now()) / DAY;
-            let random = u64::from(cx.random()) << 32 | u64::from(cx.random());
-            // Clones of one memory image draw the same random number, but are unlikely to do so at
-            // the same time.
-            let random_bits = mix(
-                random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)
-            ) >> 16;
-            self.identity.author.writer = day.min((FOLD_PREFIX >> 48) - 1) << 48 | random_bits;
+            self.identity.author.writer = day.min(CORRECTION_DAY - 1) << 48 | self.writer_bits(cx);
         }
         self.judge.has_own_data = true;
         let author = &mut self.identity.author;

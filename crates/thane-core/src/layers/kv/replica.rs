@@ -291,6 +291,7 @@ impl Replica {
         }
 
         self.remove_ancestors(contents, key, &ancestors);
+        self.keep_latest_correction(contents, key, dot);
         if let Some(reset) = Reset::parse(key) {
             self.apply_reset(contents, reset);
         }
