@@ -49,17 +49,19 @@ pub fn flags() -> FlagSet {
     )
     .flag(
         CURSOR_FILE,
-        "Save the position in this file, and resume from it on the next run.",
+        "Save the position after each printed message in this file, and resume from it on the \
+         next run.",
     )
     .flag(
         RECONNECT,
         "Wait for the agent and the topic if they are unavailable, and resume after the last \
          message.",
     )
-    .flag(
+    .flag_or(
         PORTABLE,
-        "With -format=json: print longer cursors that are also exact on other agents. Early builds \
-         of Thane 0.1.0 cannot read them.",
+        true,
+        "With -format=json: print cursors that are exact on every agent. Otherwise they are \
+         shorter, but can skip messages on another agent.",
     )
     .flag(COUNT, "Exit after this many messages; 0 means no limit.")
     .flag(
@@ -78,7 +80,7 @@ pub fn flags() -> FlagSet {
     )
     .example("thane subscribe deploys")
     .example("thane subscribe deploys -from=oldest -count=1 -timeout=10s")
-    .example("thane subscribe deploys -reconnect -cursor-file=/var/lib/app/deploys | ./deploy.sh")
+    .example("thane subscribe deploys -reconnect -cursor-file=deploys.cursor >> deploys.log")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
@@ -110,7 +112,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let mut shown = 0;
     let mut reader = Reader::new(format);
     let mut last = Instant::now();
-    let shows_portable = parsed[PORTABLE];
+    let shows_portable = format == Format::Json && parsed[PORTABLE];
     let is_portable = shows_portable || file.is_some() || reconnects;
     let ends = parsed[UNTIL_NOW];
     let end = client

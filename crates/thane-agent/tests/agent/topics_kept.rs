@@ -60,6 +60,7 @@ fn topics_survive_when_all_agents_are_killed() {
             "-from=oldest",
             "-count=1",
             "-format=json",
+            "-portable=false",
         ],
     );
     let place: Value = serde_json::from_str(&place).unwrap();
@@ -71,7 +72,6 @@ fn topics_survive_when_all_agents_are_killed() {
             "-from=oldest",
             "-count=1",
             "-format=json",
-            "-portable",
         ],
     );
     assert!(
