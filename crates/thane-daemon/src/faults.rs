@@ -15,7 +15,9 @@ static SCRIPTS: Mutex<BTreeMap<Arc<str>, ScriptFault>> = Mutex::new(BTreeMap::ne
 
 /// The log's events about files: the event kind, the file, and whether the file is writable.
 /// The file names are keys in the response to `diagnose`, so their spelling must not change.
-const OF_FILES: [(&str, &str, bool); 8] = [
+const OF_FILES: [(&str, &str, bool); 10] = [
+    ("handlers_error", "handlers", false),
+    ("handlers_recovered", "handlers", true),
     ("history_error", "history", false),
     ("history_recovered", "history", true),
     ("keyring_file_error", "key ring", false),

@@ -16,12 +16,17 @@
 //! A hung script blocks its lane, whose queue is bounded, and is logged once a minute.
 //! `event_handler_timeout` kills it. Without that key, scripts can run indefinitely and outlive the
 //! agent, as in Serf.
+//!
+//! With a data directory, the queues survive a restart: see [`progress`].
 
 mod children;
 mod group;
+mod handler;
 mod handling;
 mod invoke;
 mod lane;
+mod progress;
+mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,9 +34,11 @@ use std::time::Duration;
 
 pub(crate) use children::reap_orphans;
 pub(crate) use group::Group;
+use handler::{Handler, HandlerId};
 pub(crate) use handling::Handling;
 use invoke::Payload;
 use lane::{Lane, Mark};
+use progress::Progress;
 use thane::CollectExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -118,16 +125,28 @@ impl HandlerSpec {
             .map(|filter| (filter.listing(), self.script.to_string()))
     }
 
-    /// Returns the topics that these handlers subscribe to.
-    pub(crate) fn topics(specs: &[Self]) -> BTreeSet<String> {
-        let filters = specs.iter().flat_map(|spec| &spec.filters);
-        filters
-            .filter_map(|filter| filter.topic().map(str::to_owned))
-            .collect_set()
+    /// Returns a handler for each filter. `taken` has the IDs of the earlier handlers.
+    fn handlers(&self, taken: &mut BTreeSet<HandlerId>) -> Vec<Handler> {
+        let handler = |filter: &EventFilter| Handler {
+            id: HandlerId::next(filter, &self.script, taken),
+            filter: filter.clone(),
+            script: Arc::clone(&self.script),
+            payload: self.payload,
+        };
+        self.filters.iter().map(handler).collect()
+    }
+
+    /// Returns the IDs of these handlers.
+    fn ids(specs: &[Self]) -> BTreeSet<HandlerId> {
+        let mut ids = BTreeSet::new();
+        for spec in specs {
+            spec.handlers(&mut ids);
+        }
+        ids
     }
 
     /// Returns the key patterns that these handlers watch.
-    pub(crate) fn keys(specs: &[Self]) -> BTreeSet<String> {
+    fn keys(specs: &[Self]) -> BTreeSet<String> {
         let filters = specs.iter().flat_map(|spec| &spec.filters);
         filters
             .filter_map(|filter| filter.keys().map(str::to_owned))
@@ -139,10 +158,6 @@ impl HandlerSpec {
         specs.iter().flat_map(Self::listing).collect_map()
     }
 
-    fn wants(&self, event: &AgentEvent) -> bool {
-        self.filters.iter().any(|filter| event.passes(filter))
-    }
-
     /// Whether the handler runs in the shared lane.
     fn shares_lane(&self) -> bool {
         !self.own_lane && self.filters.iter().any(EventFilter::wants_members)
@@ -151,36 +166,48 @@ impl HandlerSpec {
 
 /// The running handlers and their lanes.
 #[derive(Debug, Clone)]
-pub(crate) struct Handlers {
-    lanes: Arc<[Lane]>,
+struct Handlers {
+    lanes: Arc<[Arc<Lane>]>,
     /// The active lanes: the current ones, and any from earlier configurations that have not
     /// finished.
     marks: Vec<Mark>,
     /// Maximum run time of a script.
     limit: Arc<watch::Sender<Option<Duration>>>,
+    /// `None` without a data directory.
+    progress: Option<Arc<Progress>>,
 }
 
 impl Handlers {
-    /// Starts the lanes. A script that runs longer than `limit` is killed. The tasks finish once
-    /// this value and all its clones are dropped and the lanes are empty. A script with a limit
-    /// gets SIGTERM when its task is dropped.
-    pub(crate) fn start(
+    /// Starts the lanes, with the events that the previous run left in them. A script that runs
+    /// longer than `limit` is killed. The tasks finish once the lanes are dropped and empty. A
+    /// script with a limit gets SIGTERM when its task is dropped.
+    fn start(
         specs: &[HandlerSpec],
         limit: Option<Duration>,
+        progress: Option<Arc<Progress>>,
         agent: &Agent,
         tasks: &mut JoinSet<()>,
     ) -> Self {
+        let waiting = progress.as_ref().map_or_default(|it| it.waiting());
         let none = Self {
             lanes: Arc::new([]),
             marks: Vec::new(),
             limit: Arc::new(watch::Sender::new(limit)),
+            progress,
         };
-        none.replace(specs, limit, agent, tasks)
+        let handlers = none.replace(specs, limit, agent, tasks);
+        for (event, ticket) in waiting {
+            let id = ticket.handler();
+            if let Some(lane) = handlers.lanes.iter().find(|lane| lane.has(id)) {
+                lane.push(id, event, Some(ticket));
+            }
+        }
+        handlers
     }
 
     /// Starts the lanes for a new configuration. Events queued in the current lanes run first
     /// wherever the order would be observable. The new limit applies to old and new lanes.
-    pub(crate) fn replace(
+    fn replace(
         &self,
         specs: &[HandlerSpec],
         limit: Option<Duration>,
@@ -202,14 +229,17 @@ impl Handlers {
             .collect();
         let earlier = marks.clone();
         let mut lanes = Vec::new();
+        let mut ids = BTreeSet::new();
         for specs in [coalesced, immediate]
             .into_iter()
             .chain(alone.into_iter().map(|spec| vec![spec]))
         {
             if !specs.is_empty() {
+                let handlers = specs.iter().flat_map(|it| it.handlers(&mut ids)).collect();
+                let (limit, progress) = (self.limit.subscribe(), self.progress.clone());
                 let (lane, mark) =
-                    Lane::start(specs, &earlier, self.limit.subscribe(), agent, tasks);
-                lanes.push(lane);
+                    Lane::start(specs, handlers, &earlier, limit, progress, agent, tasks);
+                lanes.push(Arc::new(lane));
                 marks.push(mark);
             }
         }
@@ -217,6 +247,7 @@ impl Handlers {
             lanes: lanes.into(),
             marks,
             limit: Arc::clone(&self.limit),
+            progress: self.progress.clone(),
         }
     }
 }
@@ -224,8 +255,8 @@ impl Handlers {
 /// Queues an event in each lane that has a handler for it.
 impl Subscriber for Handlers {
     fn take(&self, news: &News) {
-        // Messages and key changes are never held, so they are published only once.
-        let is_only_delivery = matches!(*news.event, AgentEvent::Message(_) | AgentEvent::Key(_));
+        // Key changes are never held, so they are published only once.
+        let is_only_delivery = matches!(*news.event, AgentEvent::Key(_));
         for lane in self
             .lanes
             .iter()
@@ -233,15 +264,23 @@ impl Subscriber for Handlers {
         {
             lane.deliver(&news.event);
         }
+        if let (Some(progress), AgentEvent::User(event)) = (&self.progress, &*news.event) {
+            progress.release(event);
+        }
     }
 
     fn take_early(&self, news: &News) {
-        for lane in self
-            .lanes
-            .iter()
-            .filter(|lane| lane.timing() == Timing::Immediate)
-        {
-            lane.deliver(&news.event);
+        for lane in &*self.lanes {
+            match lane.timing() {
+                Timing::Immediate => lane.deliver(&news.event),
+                Timing::Coalesced => lane.expect(&news.event),
+            }
+        }
+    }
+
+    fn will_send(&self, name: &str, payload: &[u8]) {
+        if let Some(progress) = &self.progress {
+            progress.will_send(name, payload);
         }
     }
 }

@@ -303,6 +303,11 @@ impl Metrics {
         self.count_for_script("agent.handler.killed", script);
     }
 
+    /// Counts a run that was given up after interruptions.
+    pub(crate) fn handler_abandoned(&self, script: &str) {
+        self.count_for_script("agent.handler.abandoned", script);
+    }
+
     fn count_for_script(&self, fixed: &'static str, script: &str) {
         let mut state = lock(&self.shared.state);
         let name = state.known.name(Family::Script, fixed, script);

@@ -38,6 +38,7 @@ mod exposure;
 mod goldens;
 mod gossip_keys;
 mod handler_goldens;
+mod handler_progress;
 mod handlers;
 mod http;
 mod identity;

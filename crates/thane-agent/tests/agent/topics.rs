@@ -17,7 +17,7 @@ pub(crate) fn wait_for_topic(agent: &Agent, topic: &str) {
     });
 }
 
-fn publish_lines(agent: &Agent, topic: &str, lines: &[u8]) -> bool {
+pub(crate) fn publish_lines(agent: &Agent, topic: &str, lines: &[u8]) -> bool {
     let mut child: Child = command(agent, &["publish", topic, "-"])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

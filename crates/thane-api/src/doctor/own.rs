@@ -420,7 +420,7 @@ fn files(view: &View) -> impl Iterator<Item = Finding> {
                 "Free disk space, or make the file and its directory writable; the agent keeps \
                  retrying. If it restarts before the write succeeds, it may not find its cluster.",
             ),
-            "history" => (
+            "history" | "handlers" => (
                 Severity::Warning,
                 "Free disk space, or make the data directory writable; the agent keeps retrying. \
                  If it restarts before the write succeeds, it will lose the newest entries.",

@@ -29,6 +29,9 @@ pub(crate) trait Subscriber: Send + Sync {
     /// Offers a subscriber to coalesced events each event before it is held. Must not block.
     fn take_early(&self, _news: &News) {}
 
+    /// Announces a user event that this agent is about to send. Must not block.
+    fn will_send(&self, _name: &str, _payload: &[u8]) {}
+
     /// Whether the receiver is gone, in which case the hub removes it.
     fn is_gone(&self) -> bool {
         false
@@ -160,6 +163,13 @@ impl Hub {
                 }
                 true
             });
+    }
+
+    /// Announces a user event that this agent is about to send.
+    pub(crate) fn will_send(&self, name: &str, payload: &[u8]) {
+        for (_timing, subscriber) in &lock(&self.subscribers).active {
+            subscriber.will_send(name, payload);
+        }
     }
 
     /// Ends event delivery: removes all subscribers and rejects new ones.

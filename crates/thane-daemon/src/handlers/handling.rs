@@ -4,15 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::warn;
 
+use super::progress::Progress;
+use super::topics::Readers;
 use super::{HandlerSpec, Handlers};
 use crate::events::hub::Timing;
 use crate::events::kv::Watched;
-use crate::events::topics::Followed;
 use crate::operations::Agent;
 
 /// Maximum time for pending handlers to finish after the node has stopped. The node's own leave is
@@ -26,9 +26,8 @@ pub(crate) struct Handling {
     handlers: Arc<Handlers>,
     /// The tasks of the lanes. They finish once nothing can queue an event for them anymore.
     lanes: JoinSet<()>,
-    followed: Followed,
+    readers: Readers,
     watched: Watched,
-    is_stopping: watch::Sender<bool>,
 }
 
 impl Handling {
@@ -39,17 +38,21 @@ impl Handling {
         data_dir: Option<&Path>,
         agent: &Agent,
     ) -> Self {
+        let progress = match data_dir {
+            Some(path) => Progress::open(path, agent.node.name(), &HandlerSpec::ids(specs)).await,
+            None => None,
+        };
+        let progress = progress.map(Arc::new);
         let mut lanes = JoinSet::new();
-        let handlers = Arc::new(Handlers::start(specs, limit, agent, &mut lanes));
+        let handlers = Arc::new(Handlers::start(specs, limit, progress, agent, &mut lanes));
         agent
             .hub
             .subscribe(Timing::Coalesced, Arc::clone(&handlers) as _);
         let mut handling = Self {
             handlers,
             lanes,
-            followed: Followed::default(),
+            readers: Readers::default(),
             watched: Watched::new(data_dir, agent.key_space),
-            is_stopping: watch::Sender::new(false),
         };
         handling.subscribe(specs, agent);
         handling
@@ -71,21 +74,31 @@ impl Handling {
     }
 
     fn subscribe(&mut self, specs: &[HandlerSpec], agent: &Agent) {
-        self.followed
-            .follow(&HandlerSpec::topics(specs), &agent.node, &agent.hub);
+        let Handlers {
+            lanes, progress, ..
+        } = &*self.handlers;
+        self.readers.follow(lanes, &agent.node, progress.as_ref());
         self.watched
             .watch(&HandlerSpec::keys(specs), &agent.node, &agent.hub);
     }
 
     /// Notes that the agent is going to exit. Call this as soon as it has caught the signal.
     pub(crate) fn expect_stop(&self) {
-        self.is_stopping.send_replace(true);
+        if let Some(progress) = &self.handlers.progress {
+            progress.expect_stop();
+        }
     }
 
     /// Stops reading topics. Call this before the node shuts down.
-    pub(crate) fn begin_stop(&mut self, _has_left: bool) {
+    ///
+    /// Saved events now wait for the next start, because the exit would interrupt their runs. But a
+    /// member that has left may never return, so its handlers use the time that remains.
+    pub(crate) fn begin_stop(&mut self, has_left: bool) {
         self.expect_stop();
-        self.followed = Followed::default();
+        self.readers = Readers::default();
+        if let Some(progress) = self.handlers.progress.as_ref().filter(|_| !has_left) {
+            progress.halt();
+        }
     }
 
     /// Stops the handlers, once the node's last events have been delivered. If `waits` is set,
@@ -94,11 +107,11 @@ impl Handling {
         let Self {
             handlers,
             mut lanes,
-            followed,
+            readers,
             watched,
-            ..
         } = self;
-        drop((handlers, followed));
+        let progress = handlers.progress.clone();
+        drop((handlers, readers));
         if waits {
             let last_events = async { while lanes.join_next().await.is_some() {} };
             if timeout(LAST_EVENTS_LIMIT, last_events).await.is_err() {
@@ -108,5 +121,8 @@ impl Handling {
         watched.stop().await;
         // This kills scripts that have a timeout. Other scripts outlive the agent, as in Serf.
         lanes.shutdown().await;
+        if let Some(progress) = progress {
+            progress.close().await;
+        }
     }
 }

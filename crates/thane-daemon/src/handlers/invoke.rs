@@ -56,8 +56,12 @@ static BACKGROUND_OUTPUTS: Semaphore = Semaphore::const_new(BACKGROUND_OUTPUTS_M
 /// The result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Run {
-    /// The script exited by itself, or could not be started.
-    Over,
+    Succeeded,
+    /// The script exited with an error, or could not be started.
+    Failed {
+        /// Whether it got one of the signals with which a terminal or a host stops its processes.
+        by_signal: bool,
+    },
     /// The script exceeded its time limit and was killed.
     OutOfTime,
 }
@@ -101,15 +105,28 @@ pub(super) async fn run(
     match ended {
         Ok(Some(ended)) => {
             conclude(script, event, &ended).await;
-            Run::Over
+            if ended.status.success() {
+                Run::Succeeded
+            } else {
+                Run::Failed {
+                    by_signal: was_told_to_stop(ended.status),
+                }
+            }
         }
         Ok(None) => Run::OutOfTime,
         Err(reason) => {
             error!(target: "agent", "Error invoking script '{script}': {reason}");
             faults::script_failed(script, reason.to_string(), String::new());
-            Run::Over
+            Run::Failed { by_signal: false }
         }
     }
+}
+
+/// Whether SIGHUP, SIGINT, SIGKILL or SIGTERM ended a script. If the signal ended a shell's child,
+/// the shell exits with 128 plus its number.
+fn was_told_to_stop(status: ExitStatus) -> bool {
+    let signal = status.signal().or(status.code().map(|code| code - 128));
+    matches!(signal, Some(1 | 2 | 9 | 15))
 }
 
 /// Logs how a script exited and, if it ran for a query, sends the response.
@@ -396,7 +413,7 @@ fn environment(event: &AgentEvent, own_name: &str, own_tags: &Tags) -> Vec<(Stri
             } = message;
             variables.extend([
                 ("SERF_TOPIC".to_owned(), topic.to_string()),
-                ("SERF_TOPIC_ID".to_owned(), placed.id(sender, *number)),
+                ("SERF_TOPIC_ID".to_owned(), message.id()),
                 ("SERF_TOPIC_SENDER".to_owned(), sender.member.to_string()),
                 ("SERF_TOPIC_NUMBER".to_owned(), number.to_string()),
                 ("SERF_TOPIC_TIME".to_owned(), time.to_string()),

@@ -6,12 +6,15 @@ use std::time::{Duration, Instant};
 
 use thane::sync::lock;
 use thane::task::boxed;
+use thane_term::format::one_line;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{interval_at, sleep};
 use tracing::{error, warn};
 
+use super::handler::{Handler, HandlerId};
 use super::invoke::{self, Run};
+use super::progress::{Progress, Ticket, Turn};
 use super::{HandlerSpec, OWN_LANE};
 use crate::drop_counters::{self, NOTICE_INTERVAL, NoticeLimit};
 use crate::events::event::AgentEvent;
@@ -29,10 +32,20 @@ const LANE_EVENTS_MAX: usize = 4096;
 pub(super) struct Lane {
     /// In configuration order.
     specs: Arc<[HandlerSpec]>,
-    queue: mpsc::UnboundedSender<Arc<AgentEvent>>,
+    handlers: Arc<[Handler]>,
+    queue: mpsc::UnboundedSender<Job>,
+    progress: Option<Arc<Progress>>,
     load: Arc<Load>,
     metrics: Option<Metrics>,
     drops: Mutex<Trouble>,
+}
+
+/// An event, and the handlers that run for it.
+#[derive(Debug)]
+struct Job {
+    event: Arc<AgentEvent>,
+    /// Each handler's index in the lane, with a ticket if the run survives a restart.
+    runs: Vec<(usize, Option<Ticket>)>,
 }
 
 /// A handle that lets the lanes of a later configuration wait for this lane.
@@ -115,21 +128,25 @@ impl Mark {
 }
 
 impl Lane {
-    /// Starts a lane for `specs`. It begins running scripts once the `earlier` lanes that must
-    /// precede it have finished.
+    /// Starts a lane for `specs` and their `handlers`. It begins running scripts once the `earlier`
+    /// lanes that must precede it have finished.
     pub(super) fn start(
         specs: Vec<HandlerSpec>,
+        handlers: Arc<[Handler]>,
         earlier: &[Mark],
         limit: watch::Receiver<Option<Duration>>,
+        progress: Option<Arc<Progress>>,
         agent: &Agent,
         tasks: &mut JoinSet<()>,
     ) -> (Self, Mark) {
         let specs: Arc<[HandlerSpec]> = specs.into();
-        let (queue, events) = mpsc::unbounded_channel();
+        let (queue, jobs) = mpsc::unbounded_channel();
         let (working, at_work) = watch::channel(());
         let load = Arc::new(Load::default());
         let runner = Runner {
             specs: Arc::clone(&specs),
+            handlers: Arc::clone(&handlers),
+            progress: progress.clone(),
             limit,
             node: agent.node.clone(),
             metrics: agent.metrics.clone(),
@@ -145,7 +162,7 @@ impl Lane {
             for mark in before {
                 mark.over().await;
             }
-            runner.run(events).await;
+            runner.run(jobs).await;
             drop(working);
         }));
         let mark = Mark {
@@ -155,7 +172,9 @@ impl Lane {
         (
             Self {
                 specs,
+                handlers,
                 queue,
+                progress,
                 load,
                 metrics: agent.metrics.clone(),
                 drops: Mutex::default(),
@@ -169,25 +188,71 @@ impl Lane {
         self.specs[0].timing
     }
 
+    pub(super) fn handlers(&self) -> &[Handler] {
+        &self.handlers
+    }
+
+    pub(super) fn has(&self, id: HandlerId) -> bool {
+        self.handlers.iter().any(|handler| handler.id == id)
+    }
+
+    /// Returns the handlers that must run for an event, with their indexes.
+    fn takers(&self, event: &AgentEvent) -> impl Iterator<Item = (usize, &Handler)> {
+        let is_known = move |handler: &Handler| match (&self.progress, event) {
+            (Some(progress), AgentEvent::User(event)) => progress.has_received(handler.id, event),
+            _ => false,
+        };
+        let all = self.handlers.iter().enumerate();
+        all.filter(move |(_, handler)| event.passes(&handler.filter) && !is_known(handler))
+    }
+
+    /// Saves an event that the coalescer will hold before it is delivered to this lane.
+    pub(super) fn expect(&self, event: &AgentEvent) {
+        if let (Some(progress), AgentEvent::User(user)) = (&self.progress, event)
+            && user.coalesce
+        {
+            for (_, handler) in self.takers(event) {
+                progress.hold(handler.id, user);
+            }
+        }
+    }
+
     /// Queues an event if any handler in this lane wants it. Does not block.
     pub(super) fn deliver(&self, event: &Arc<AgentEvent>) {
-        if !self.specs.iter().any(|spec| spec.wants(event)) {
+        let takers: Vec<_> = self.takers(event).collect();
+        if takers.is_empty() {
             return;
         }
-        let waiting = self.load.of(event);
         // This check can race, but few tasks deliver events, so the limit is exceeded only
         // slightly.
-        if waiting.load(Ordering::Relaxed) >= LANE_EVENTS_MAX {
+        if self.load.of(event).load(Ordering::Relaxed) >= LANE_EVENTS_MAX {
             self.count_drop(event);
             return;
         }
-        waiting.fetch_add(1, Ordering::Relaxed);
-        // A lane closes only when the agent exits, and its events are then discarded.
-        _ = self.queue.send(Arc::clone(event));
+        let ticket = |handler: &Handler| self.progress.as_ref()?.queue(handler.id, event);
+        let runs = takers
+            .into_iter()
+            .map(|(index, handler)| (index, ticket(handler)))
+            .collect();
+        self.send(Arc::clone(event), runs);
+    }
+
+    /// Queues a run of one handler even if the lane is full, so the caller must limit their number.
+    pub(super) fn push(&self, id: HandlerId, event: AgentEvent, ticket: Option<Ticket>) {
+        if let Some(index) = self.handlers.iter().position(|handler| handler.id == id) {
+            self.send(Arc::new(event), vec![(index, ticket)]);
+        }
+    }
+
+    fn send(&self, event: Arc<AgentEvent>, runs: Vec<(usize, Option<Ticket>)>) {
+        self.load.of(&event).fetch_add(1, Ordering::Relaxed);
+        // A lane closes only when the agent exits.
+        _ = self.queue.send(Job { event, runs });
     }
 
     fn count_drop(&self, event: &AgentEvent) {
-        for spec in self.specs.iter().filter(|spec| spec.wants(event)) {
+        let wants = |spec: &&HandlerSpec| spec.filters.iter().any(|filter| event.passes(filter));
+        for spec in self.specs.iter().filter(wants) {
             drop_counters::HANDLER_EVENTS.count();
             if let Some(metrics) = &self.metrics {
                 metrics.handler_dropped(&spec.script);
@@ -223,6 +288,8 @@ fn remedy(specs: &[HandlerSpec]) -> String {
 /// Runs a lane's scripts, one event at a time.
 struct Runner {
     specs: Arc<[HandlerSpec]>,
+    handlers: Arc<[Handler]>,
+    progress: Option<Arc<Progress>>,
     /// Maximum run time of a script. A reload may change it.
     limit: watch::Receiver<Option<Duration>>,
     node: thane::Node,
@@ -232,25 +299,61 @@ struct Runner {
 }
 
 impl Runner {
-    async fn run(mut self, mut events: mpsc::UnboundedReceiver<Arc<AgentEvent>>) {
-        let specs = Arc::clone(&self.specs);
-        while let Some(event) = events.recv().await {
+    async fn run(mut self, mut jobs: mpsc::UnboundedReceiver<Job>) {
+        let handlers = Arc::clone(&self.handlers);
+        while let Some(Job { event, runs }) = jobs.recv().await {
             self.load.of(&event).fetch_sub(1, Ordering::Relaxed);
-            for spec in &*specs {
-                // Each filter counts as a separate handler: an event that matches two runs the
-                // script twice, as in Serf.
-                for _match in spec.filters.iter().filter(|filter| event.passes(filter)) {
-                    self.run_script(spec, &event).await;
+            let mut is_handled = true;
+            for (index, ticket) in runs {
+                let handler = &handlers[index];
+                match self.progress.clone().zip(ticket) {
+                    Some((progress, ticket)) => {
+                        is_handled &= self.run_saved(handler, &event, &progress, ticket).await;
+                    }
+                    None => _ = self.run_script(handler, &event).await,
                 }
             }
-            if let AgentEvent::Key(change) = &*event {
-                change.handler_ran();
+            match &*event {
+                AgentEvent::Key(change) if is_handled => change.handler_ran(),
+                AgentEvent::Key(change) => change.defer(),
+                _ => {}
             }
         }
     }
 
-    async fn run_script(&mut self, spec: &HandlerSpec, event: &AgentEvent) {
-        let script = &spec.script;
+    /// Runs a script and records its progress. Returns false if the run is left for the next start.
+    async fn run_saved(
+        &mut self,
+        handler: &Handler,
+        event: &AgentEvent,
+        progress: &Progress,
+        ticket: Ticket,
+    ) -> bool {
+        let script = &handler.script;
+        match progress.begin(&ticket).await {
+            Turn::Run => {}
+            Turn::Repeat => {
+                warn!(target: "agent", "Script '{script}' was interrupted while it handled {}; running it once more", name(event));
+            }
+            Turn::GiveUp(reason) => {
+                self.report_abandoned(script, event, reason);
+                progress.give_up(ticket);
+                return true;
+            }
+            Turn::Defer => return false,
+        }
+        if let Some(Run::Failed { by_signal }) = self.run_script(handler, event).await
+            && progress.was_interrupted(by_signal).await
+        {
+            return false;
+        }
+        progress.finish(ticket);
+        true
+    }
+
+    /// Returns `None` if the script is still running, but no longer blocks the lane.
+    async fn run_script(&mut self, handler: &Handler, event: &AgentEvent) -> Option<Run> {
+        let script = &handler.script;
         let own_tags = self.node.tags().await;
         let limit = *self.limit.borrow_and_update();
         *lock(&self.load.running) = Some(Arc::clone(script));
@@ -259,7 +362,7 @@ impl Runner {
             let run = invoke::run(
                 script,
                 event,
-                spec.payload,
+                handler.payload,
                 self.node.name(),
                 &own_tags,
                 limit,
@@ -280,7 +383,7 @@ impl Runner {
             metrics.handler_ran(script, start.elapsed());
         }
         match ended {
-            Some(Run::Over) => {}
+            Some(Run::Succeeded | Run::Failed { .. }) => {}
             Some(Run::OutOfTime) => self.count_kill(script, limit),
             None => warn!(
                 target: "agent",
@@ -288,6 +391,16 @@ impl Runner {
                  but no longer blocks other events"
             ),
         }
+        ended
+    }
+
+    fn report_abandoned(&self, script: &str, event: &AgentEvent, reason: &str) {
+        if let Some(metrics) = &self.metrics {
+            metrics.handler_abandoned(script);
+        }
+        let what = format!("its run for {} {reason}", name(event));
+        error!(target: "agent", "Script '{script}' did not finish: {what}. It is not repeated again, so check its result");
+        faults::script_failed(script, what, String::new());
     }
 
     fn warn_of_delay(&self, script: &str, since: Duration) {
@@ -312,6 +425,19 @@ impl Runner {
             error!(target: "agent", "Script '{script}' was killed after {limit:?}, {count} times so far");
         }
     }
+}
+
+/// Names an event precisely enough for an operator to find it.
+fn name(event: &AgentEvent) -> String {
+    one_line(&match event {
+        AgentEvent::User(user) => format!("event '{}' (Lamport time {})", user.name, user.ltime),
+        AgentEvent::Message(message) => {
+            format!("message {} of topic '{}'", message.id(), message.topic)
+        }
+        AgentEvent::Key(change) => format!("key '{}'", change.key),
+        AgentEvent::Members { .. } | AgentEvent::Query(_) => event.describe(),
+    })
+    .into_owned()
 }
 
 /// Waits until a limit is set, and then until it expires.

@@ -143,6 +143,13 @@ fn family(name: &Name) -> Option<(Shape, Option<(&'static str, &str)>)> {
                 Some(("script", chosen)),
             )
         }
+        "agent.handler.abandoned" => {
+            let help = "Handler runs that were interrupted and are not repeated again.";
+            (
+                counter("thane_handler_runs_abandoned_total", help),
+                Some(("script", chosen)),
+            )
+        }
         "agent.handler.killed" => {
             let help = "Handler scripts killed because they exceeded their timeout.";
             (

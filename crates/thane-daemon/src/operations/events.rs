@@ -46,6 +46,7 @@ impl Operation for SendEvent<'_> {
         } = self;
         let shown = go_quote(&String::from_utf8_lossy(&payload));
         debug!(target: "agent", "Requesting user event send: {name}. Coalesced: {coalesce}. Payload: {shown}");
+        cx.agent().hub.will_send(name, &payload);
         let sent = cx.node().user_event(name, payload, mode).await;
         sent.inspect_err(|error| warn!(target: "agent", "failed to send user event: {error}"))?;
         Ok(())

@@ -553,7 +553,7 @@ fn the_key_of_a_cluster_is_changed_as_printed() {
     session.run(&as_script(&[started, rotation]));
 }
 
-/// Starts an agent for the how-to guides, with the subscriber and the handler from their pages.
+/// Starts an agent for the how-to guides, with the scripts that their handlers run.
 fn with_scripts(session: &mut Session, flags: &str) {
     let find = |name, text| {
         let mut all = blocks(&page(name), "sh").into_iter();
@@ -562,10 +562,9 @@ fn with_scripts(session: &mut Session, flags: &str) {
     let upstreams = session.folder.path().display().to_string();
     let backends = find("docs/how-to/load-balancers.md", "#!/bin/sh")
         .replace("/etc/nginx/upstreams", &upstreams);
-    let follow = find("docs/how-to/topics.md", "-reconnect");
     for (name, script) in [
         ("bin/backends", backends.as_str()),
-        ("handle.sh", "#!/bin/sh\ncat >> handled\n"),
+        ("bin/deploy", "#!/bin/sh\ncat >> handled\n"),
         ("bin/nginx", "#!/bin/sh\n"),
     ] {
         let path = session.folder.path().join(name);
@@ -578,7 +577,7 @@ fn with_scripts(session: &mut Session, flags: &str) {
     );
     let mut ready = as_script(&[agent]);
     ready.push_str("until thane topics create deploys; do sleep 0.1; done\ntouch ready\n");
-    ready.push_str(&follow);
+    ready.push_str("wait\n");
     session.start(&ready);
     let ready = session.folder.path().join("ready");
     wait_for("an agent with a topic", || {
@@ -587,9 +586,15 @@ fn with_scripts(session: &mut Session, flags: &str) {
 }
 
 #[test]
-fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
+fn a_handler_gets_each_message_over_restarts_of_its_agent() {
     let mut session = Session::new(4);
-    with_scripts(&mut session, "-data-dir=data");
+    let settings = blocks(&page("docs/how-to/topics.md"), "toml")
+        .into_iter()
+        .find(|block| block.contains("topic:deploys"))
+        .unwrap()
+        .replace("/usr/local/bin/", "");
+    fs::write(session.folder.path().join("handlers.toml"), settings).unwrap();
+    with_scripts(&mut session, "-data-dir=data -config-file=handlers.toml");
     let env = [("SERF_RPC_ADDR".to_owned(), format!("{}:7373", session.host))].into();
     let publish = |message: &str| {
         wait_for("an agent that accepts a message", || {
@@ -618,6 +623,7 @@ fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
     assert_eq!(thane(&["leave"], &env).exit_code, Some(0));
     let mut again = session.command("thane");
     again.args(["agent", "-profile=local", "-node=a", "-data-dir=data"]);
+    again.arg("-config-file=handlers.toml");
     again.args([
         format!("-bind={}", session.host),
         format!("-rpc-addr={}:7373", session.host),

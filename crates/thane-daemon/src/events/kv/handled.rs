@@ -49,6 +49,11 @@ impl Fingerprint {
         Self((digest(&value) ^ entry.time).max(1))
     }
 
+    /// Returns a number that identifies a change. `None` means deleted.
+    pub(super) fn version(state: Option<Self>) -> u64 {
+        state.map_or(0, |state| state.0)
+    }
+
     pub(super) fn of_pair(pair: &Pair) -> Self {
         Self((digest(&pair.value) ^ pair.modified).max(1))
     }
@@ -82,23 +87,29 @@ pub(super) struct HandledKeys {
     changed: Notify,
 }
 
-/// Marks one change as handled when it is dropped, provided that a handler has run for it.
+/// Marks one change as handled when it is dropped, provided that a handler has run for it and none
+/// was deferred.
 #[derive(Debug)]
 pub(super) struct Receipt {
     record: Arc<HandledKeys>,
     key: Arc<str>,
     has_run: AtomicBool,
+    is_deferred: AtomicBool,
 }
 
 impl Receipt {
     pub(super) fn handler_ran(&self) {
         self.has_run.store(true, Ordering::Relaxed);
     }
+
+    pub(super) fn defer(&self) {
+        self.is_deferred.store(true, Ordering::Relaxed);
+    }
 }
 
 impl Drop for Receipt {
     fn drop(&mut self) {
-        if *self.has_run.get_mut() {
+        if *self.has_run.get_mut() && !*self.is_deferred.get_mut() {
             self.record
                 .update(|state| match state.pending.get_mut(&self.key) {
                     Some(count @ 2..) => *count -= 1,
@@ -215,6 +226,7 @@ impl HandledKeys {
             record: Arc::clone(self),
             key: Arc::clone(key),
             has_run: AtomicBool::new(false),
+            is_deferred: AtomicBool::new(false),
         }
     }
 

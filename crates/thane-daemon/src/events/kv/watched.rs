@@ -41,6 +41,8 @@ pub(crate) struct KeyChange {
     pub(crate) pattern: Arc<str>,
     /// The current value, or `None` if the key was deleted.
     pub(crate) value: Option<KeyValue>,
+    /// Distinguishes this change from other changes of the key, also after a restart.
+    pub(crate) version: u64,
     /// Dropped when all scripts are done with the change.
     held: Arc<(OwnedSemaphorePermit, Option<Receipt>)>,
 }
@@ -51,6 +53,13 @@ impl KeyChange {
     pub(crate) fn handler_ran(&self) {
         if let Some(receipt) = &self.held.1 {
             receipt.handler_ran();
+        }
+    }
+
+    /// Records that a lane has left its scripts for the next start, whatever other lanes have run.
+    pub(crate) fn defer(&self) {
+        if let Some(receipt) = &self.held.1 {
+            receipt.defer();
         }
     }
 }
@@ -294,8 +303,9 @@ impl Follower {
             for key in keys.into_iter().filter(|key| matches(self.keys(), key)) {
                 let place = self.ready().await?;
                 let entry = self.kv.get(&key);
-                if record.observe(&key, entry.as_ref().map(Fingerprint::of)) && changes.is_none() {
-                    self.deliver(key, entry.map(|entry| value(&entry.value)), place);
+                let state = entry.as_ref().map(Fingerprint::of);
+                if record.observe(&key, state) && changes.is_none() {
+                    self.deliver(key, entry.map(|entry| value(&entry.value)), state, place);
                 }
             }
             if is_complete {
@@ -312,10 +322,11 @@ impl Follower {
         };
         if matches(self.keys(), &key) {
             let place = self.ready().await?;
+            let state = entry.as_ref().map(Fingerprint::of);
             if let Some(record) = &self.record {
-                record.observe(&key, entry.as_ref().map(Fingerprint::of));
+                record.observe(&key, state);
             }
-            self.deliver(key, entry.map(|entry| value(&entry.value)), place);
+            self.deliver(key, entry.map(|entry| value(&entry.value)), state, place);
         }
         Some(())
     }
@@ -374,12 +385,13 @@ impl Follower {
             {
                 unlisted.remove(&key);
                 let place = Arc::clone(&self.places).acquire_owned().await.ok()?;
-                let differs = record
-                    .is_none_or(|it| it.observe(&key, pair.as_ref().map(Fingerprint::of_pair)));
+                let state = pair.as_ref().map(Fingerprint::of_pair);
+                let differs = record.is_none_or(|it| it.observe(&key, state));
                 if differs && is_reported {
                     self.deliver(
                         key,
                         pair.map(|pair| KeyValue::Value(pair.value.to_vec())),
+                        state,
                         place,
                     );
                 }
@@ -407,7 +419,13 @@ impl Follower {
         }
     }
 
-    fn deliver(&self, key: Arc<str>, value: Option<KeyValue>, place: OwnedSemaphorePermit) {
+    fn deliver(
+        &self,
+        key: Arc<str>,
+        value: Option<KeyValue>,
+        state: Option<Fingerprint>,
+        place: OwnedSemaphorePermit,
+    ) {
         let held = Arc::new((place, self.record.as_ref().map(|record| record.begin(&key))));
         let pattern = Arc::clone(&self.pattern);
         self.hub.publish(
@@ -415,6 +433,7 @@ impl Follower {
                 key,
                 pattern,
                 value,
+                version: Fingerprint::version(state),
                 held,
             })),
             Timing::Coalesced,

@@ -66,6 +66,7 @@ async fn every_metric() -> String {
     .await;
     record_all(&metrics);
     metrics.handler_dropped("deploy.sh");
+    metrics.handler_abandoned("deploy.sh");
     metrics.handler_killed("deploy.sh");
 
     let mut text = Text::default();
