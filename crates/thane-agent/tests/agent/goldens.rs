@@ -72,7 +72,10 @@ const DIFFERENT: &[Different] = &[
     Different {
         name: "tagsfile_hup",
         why: "tags in a tags file survive a reload",
-        differences: &[r#"t.json has mode Some("0o644") and Some("{\"a\":\"1\"}")"#],
+        differences: &[
+            "alive a=1\ninstead of",
+            r#"t.json has mode Some("0o644") and Some("{\"a\":\"1\"}")"#,
+        ],
         says: "agent: shutdown complete",
     },
     Different {
