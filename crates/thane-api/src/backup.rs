@@ -23,8 +23,10 @@ use thane::topics::Words;
 use self::records::Record;
 pub use self::summary::{Keys, Summary};
 
-/// The version of the format that this release writes.
-const FORMAT: u64 = 4;
+/// The latest version of the format. A file declares the lowest version that has all its sections.
+const FORMAT: u64 = 5;
+/// The version of a file from a member without a cell, which has no shared keys.
+const FORMAT_WITHOUT_CELLS: u64 = 4;
 /// Maximum size of a backup's data before compression. A restore holds all of it in memory.
 pub const BYTES_MAX: u64 = 4 << 30;
 /// The store has this key while a restore is incomplete.
@@ -39,6 +41,8 @@ pub struct Backup {
     pub manifest: Manifest,
     pub consistent: Option<KeysBackup>,
     pub store: Option<Vec<StoreKey>>,
+    /// The keys that all cells share, without the directory of cells.
+    pub shared: Option<Vec<StoreKey>>,
     pub topics: Option<Vec<TopicHistory>>,
     /// The external nodes, services and checks, in the format of the system store.
     pub catalog: Option<Vec<StoreKey>>,
@@ -56,6 +60,7 @@ pub struct Backup {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Histories {
     pub store: Option<Bytes>,
+    pub shared: Option<Bytes>,
     pub catalog: Option<Bytes>,
     pub queries: Option<Bytes>,
 }
@@ -126,11 +131,16 @@ pub const RESTORE_WARNING: &str = "Warning: ";
 impl Manifest {
     /// Creates the manifest for a backup that `node` is taking now.
     pub fn now(node: &thane::Node) -> Self {
+        let cell = node.cells().own().map(|cell| cell.name.clone());
         Self {
-            format: FORMAT,
+            format: if cell.is_some() {
+                FORMAT
+            } else {
+                FORMAT_WITHOUT_CELLS
+            },
             created: format!("{:.0}", jiff::Timestamp::now()),
             member: node.name().to_owned(),
-            cell: node.cells().own().map(|cell| cell.name.clone()),
+            cell,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             stale: false,
             logs: Vec::new(),
@@ -195,6 +205,18 @@ impl Backup {
         let manifest = read_records(file, |record| record.add_to(&mut backup))?;
         Ok(Self { manifest, ..backup })
     }
+}
+
+/// Verifies a whole file, and returns only its policies, tokens and revocations.
+pub fn read_operator_records(file: impl BufRead) -> Result<Vec<thane::access::Record>, Error> {
+    let mut signed = Vec::new();
+    read_records(file, |record| {
+        if let Record::Signed(record) = record {
+            signed.push(record);
+        }
+        Ok(())
+    })?;
+    Ok(signed)
 }
 
 /// Passes each record of a file to `take`. The records can be trusted only if this succeeds,

@@ -1,5 +1,6 @@
 //! `thane backup`: saves, inspects and restores the data of a cluster.
 
+mod policies;
 mod report;
 mod target;
 
@@ -7,19 +8,19 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Read as _};
 use std::path::Path;
 
+use thane::ErrorCode;
 use thane_api::backup::{RESTORE_WARNING, Summary};
 use thane_api::client::{Client, RpcError};
 use thane_api::documents::backup::RestoreDocument;
-use thane_api::documents::deletions::Deletions;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output};
-use thane_wire::rpc::{RestoreBackup, SaveBackup, UploadBackup};
+use thane_wire::rpc::{RestoreBackup, RestoreReport, SaveBackup, UploadBackup};
 
 use self::target::Target;
 use super::connection::{OrFailed as _, connect, with_connection};
 use super::encoding::{Format, with_format};
 use super::progress::Progress;
-use super::signed_change::{refuse_on_terminal, warn};
+use super::signed_change::{key_file, refuse_on_terminal, warn, with_operator_key};
 use super::{Command, remedy};
 
 thane_term::flags! {
@@ -45,8 +46,8 @@ pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "backup [flags] COMMAND",
         "Save, inspect and restore backups of a cluster",
-        "A backup is one file with a cluster's consistent keys, its store, its topics, its \
-         external services, its prepared queries, and its policies and tokens.",
+        "A backup is one file with a cluster's consistent keys, its store, the shared keys, its \
+         topics, its external services, its prepared queries, and its policies and tokens.",
     )))
     .example("thane backup save nightly.backup")
 }
@@ -176,19 +177,22 @@ fn verify(name: &str, file: impl BufRead) -> Result<Summary, Failure> {
 }
 
 fn restore_flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_operator_key(FlagSet::new(
         "backup restore [flags] FILE|-",
         "Load a backup into a running cluster",
         "Returns the consistent keys, the store and the external services to their state in a \
          backup. Later changes are lost.\n\
          Locks that are held stay with their holders, and fencing tokens keep increasing. Missing \
          topics are created, and\n\
-         their messages are published again. A damaged file is rejected before anything changes.",
+         their messages are published again. A damaged file is rejected before anything changes.\n\
+         If policies have been deleted or replaced since the backup, the command restores \
+         everything else, and fails. With\n\
+         -only=operator and the operator key, it signs them again. Revocations are never undone.",
     )))
     .mixed()
     .flag(
         ONLY,
-        "Restore only this section: consistent, store, topics, catalog, queries or \
+        "Restore only this section: consistent, store, shared, topics, catalog, queries or \
                    operator. Can be repeated.",
     )
     .flag(
@@ -197,6 +201,7 @@ fn restore_flags() -> FlagSet {
     )
     .example("thane backup restore nightly.backup")
     .example("thane backup restore -only=consistent nightly.backup")
+    .example("thane backup restore -only=operator -operator-key=operator.key nightly.backup")
 }
 
 fn restore(parsed: &Parsed, output: &mut Output) -> CommandResult {
@@ -208,21 +213,29 @@ fn restore(parsed: &Parsed, output: &mut Output) -> CommandResult {
             .try_into()
             .map_err(|_negative| Failure::Usage("-above must not be negative."))?,
     };
-    let file = open(name)?;
-    let mut client = connect(parsed)?;
-    let progress = Progress::start("Uploading the backup");
-    upload(name, file, &mut client, &progress)?;
-    progress.note("Verifying the backup");
-    let (report, activity) = loop {
-        let status = client
-            .call(&request)
-            .map_err(|error| restore_failed(name, &error))?;
-        match status.report {
-            Some(report) => break (report, status.activity),
-            None => progress.note(&status.activity),
+    // The key alone is no request to grant anything, because it is often in the environment.
+    let signs = request.only.iter().any(|it| it == "operator") && !key_file(parsed).is_empty();
+    let mut file = open(name)?;
+    let result = if signs {
+        // Standard input cannot be read twice.
+        let mut contents = Vec::new();
+        file.read_to_end(&mut contents)
+            .map_err(|error| unreadable(name, &error))?;
+        match run_restore(parsed, name, &contents[..], &request)? {
+            Err(error) if error.code() == Some(ErrorCode::PoliciesDiffer) => {
+                let names = policies::sign_again(parsed, &contents)?;
+                if format == Format::Text {
+                    output.line(&format!("Restored these policies: {}.", names.join(", ")))?;
+                }
+                // The agent confirms that nothing differs any more.
+                run_restore(parsed, name, &contents[..], &request)?
+            }
+            result => result,
         }
+    } else {
+        run_restore(parsed, name, file, &request)?
     };
-    drop(progress);
+    let (report, activity) = result.map_err(|error| restore_failed(name, &error))?;
     let mut parts = activity.splitn(2, RESTORE_WARNING);
     let summary = parts.next().unwrap_or_default().trim_end();
     if let Some(warning) = parts.next() {
@@ -230,12 +243,32 @@ fn restore(parsed: &Parsed, output: &mut Output) -> CommandResult {
     }
     match format {
         Format::Json => output.json(&RestoreDocument::of(report)),
-        Format::Text => {
-            report::restored(&report, output)?;
-            if Deletions::is_summary(summary) {
-                output.line(summary)?;
-            }
-            Ok(())
+        Format::Text => report::restored(&report, summary, output),
+    }
+}
+
+/// The report of a restore with the agent's last activity, or the agent's error.
+type Restored = Result<(RestoreReport, String), RpcError>;
+
+/// Uploads a file, and waits until the agent has restored it.
+fn run_restore(
+    parsed: &Parsed,
+    name: &str,
+    file: impl BufRead,
+    request: &RestoreBackup,
+) -> Result<Restored, Failure> {
+    let mut client = connect(parsed)?;
+    let progress = Progress::start("Uploading the backup");
+    upload(name, file, &mut client, &progress)?;
+    progress.note("Verifying the backup");
+    loop {
+        let status = match client.call(request) {
+            Ok(status) => status,
+            Err(error) => return Ok(Err(error)),
+        };
+        match status.report {
+            Some(report) => return Ok(Ok((report, status.activity))),
+            None => progress.note(&status.activity),
         }
     }
 }
@@ -266,7 +299,9 @@ fn upload(
 
 fn restore_failed(name: &str, error: &RpcError) -> Failure {
     let message = format!("Error restoring '{name}': {error}");
-    if error.is_in_doubt() {
+    if error.code() == Some(ErrorCode::PoliciesDiffer) {
+        Failure::new(message)
+    } else if error.is_in_doubt() {
         Failure::with_hint(
             message,
             "The cluster may be partly restored. Run the same command again to finish.",

@@ -47,6 +47,7 @@ mod last_login;
 mod need;
 mod principal;
 mod rules;
+mod saved_policies;
 mod signing;
 mod snapshot;
 

@@ -199,6 +199,8 @@ codes! {
     KeyringIncomplete = "keyring-incomplete", Conflict;
     /// A key change would lock out members that are down. Nothing was changed.
     MembersAbsent = "members-absent", Conflict;
+    /// A backup was restored, except for policies that have changed since it was taken.
+    PoliciesDiffer = "policies-differ", Conflict;
     /// None of the addresses of a join could be contacted.
     JoinFailed = "join-failed", Unreachable;
     /// The node has left its cluster, and cannot join another without a restart.

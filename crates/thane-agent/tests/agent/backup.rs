@@ -502,3 +502,43 @@ fn an_agent_that_has_evicted_messages_neither_saves_nor_restores_them() {
     run(&a, &format!("backup save {file}"));
     fails(&small, &format!("backup restore {file}"), "has evicted");
 }
+
+#[test]
+fn shared_keys_are_restored_but_rolled_back_for_other_cells_only_on_request() {
+    let folders = Folders::new();
+    let file = folders.of("backup");
+    let eu = agent("a", None, &["-cell=eu"]);
+    let us = agent("b", Some(&eu), &["-cell=us"]);
+    run(&eu, "kv -shared put color blue");
+    run(&eu, "kv -shared count visits");
+    wait_for_output(&eu, &["kv", "-shared", "list"], "cells/us");
+    assert_eq!(
+        json(&eu, &format!("backup save {file}"))["shared"]["keys"],
+        2
+    );
+    wait_for_output(&us, &["kv", "-shared", "get", "color"], "blue");
+    run(&us, "kv -shared put added later");
+    run(&us, "kv -shared put color red");
+    wait_for_output(&eu, &["kv", "-shared", "get", "added"], "later");
+    wait_for_output(&eu, &["kv", "-shared", "get", "color"], "red");
+
+    let restore = format!("backup restore {file}");
+    assert!(run(&eu, &restore).contains("Kept the later changes to 1 key"));
+    assert_eq!(run(&eu, "kv -shared get color"), "red\n");
+    run(&eu, &format!("backup restore -only=shared {file}"));
+    wait_for_output(&us, &["kv", "-shared", "get", "color"], "blue");
+    let keys = run(&eu, "kv -shared list");
+    assert!(
+        keys.contains("cells/us") && !keys.contains("added"),
+        "{keys}"
+    );
+
+    let rebuilt = agent("a", None, &["-cell=eu"]);
+    for _ in 0..2 {
+        run(&rebuilt, &restore);
+        assert_eq!(run(&rebuilt, "kv -shared get color"), "blue\n");
+        assert_eq!(run(&rebuilt, "kv -shared get visits"), "1\n");
+        assert!(!run(&rebuilt, "kv -shared list").contains("cells/us"));
+        run(&rebuilt, "kv -shared delete color");
+    }
+}

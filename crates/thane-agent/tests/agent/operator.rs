@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
-use thane::access::{NewToken, OperatorKey, Snapshot};
+use thane::access::{NewToken, OperatorKey, Record, Rules, Snapshot};
 use thane_wire::rpc::{ListOperatorRecords, Request, SubmitOperatorRecords, ThaneRequest};
 
 use crate::support::commands::{refused_on_terminal, try_command, wait_for_output};
@@ -321,6 +321,70 @@ fn a_restore_adds_records_and_never_undoes_a_revocation() {
     let foreign = operator.start_trusting("foreign", None, &operator.keygen("other"), &[]);
     operator.fails(&foreign, "backup restore @backup", &key);
     operator.run(&foreign, "backup restore -only=store @backup");
+}
+
+#[test]
+fn a_restore_fails_for_changed_policies_until_the_operator_signs_them_again() {
+    let operator = with_policy();
+    fs::write(operator.path("other.hcl"), "operator = \"read\"\n").unwrap();
+    let a = operator.start_trusting("a", None, &operator.public_key, &[]);
+    for command in [
+        "acl policy set -operator-key=@key deleted @app.hcl",
+        "acl policy set -operator-key=@key replaced @app.hcl",
+        "acl policy set -operator-key=@key same @app.hcl",
+        "acl token create -operator-key=@key -policy=same leaked",
+        "kv put color blue",
+        "backup save @backup",
+        "acl policy delete -operator-key=@key deleted",
+        "acl policy set -operator-key=@key replaced @other.hcl",
+        "acl policy set -operator-key=@key same @app.hcl",
+        "acl policy set -operator-key=@key later @other.hcl",
+        "acl token revoke -operator-key=@key leaked",
+        "kv put color red",
+    ] {
+        operator.run(&a, command);
+    }
+    let show = |name: &str| operator.run(&a, &format!("acl policy show {name}"));
+
+    for flag in ["-operator-key=@key", "-only=operator"] {
+        let command = format!("backup restore {flag} @backup");
+        operator.fails(&a, &command, "since: deleted, replaced. ");
+        assert_eq!(operator.run(&a, "kv get color"), "blue\n");
+        assert_eq!(show("replaced"), show("later"));
+    }
+
+    operator.run(
+        &a,
+        "backup restore -only=operator -operator-key=@key @backup",
+    );
+    assert_eq!(
+        [show("deleted"), show("replaced")],
+        [show("same"), show("same")]
+    );
+    assert!(show("later").contains("operator"));
+    assert_eq!(operator.tokens(&a), ["leaked:revoked"]);
+    operator.run(&a, "backup restore @backup");
+}
+
+#[test]
+fn a_saved_policy_is_signed_again_only_if_a_trusted_key_has_signed_it() {
+    let [own, other] = [(); 2].map(|()| OperatorKey::generate().unwrap());
+    let trusting = |key: &OperatorKey| Snapshot::new(vec![key.public_key()], Vec::new());
+    let now = SystemTime::now();
+    let policy = |key: &OperatorKey| {
+        key.set_policy(&trusting(key), "app", &Rules::default(), now)
+            .unwrap()
+    };
+    let mut forged = policy(&own).as_bytes().to_vec();
+    *forged.last_mut().unwrap() ^= 1;
+    let restore = |saved| own.restore_policies(&trusting(&own), &[saved], now);
+    assert_eq!(restore(policy(&own)).unwrap().len(), 1);
+    for (saved, reason) in [
+        (policy(&other), "no longer trusted"),
+        (Record::decode(&forged).unwrap(), "invalid signature"),
+    ] {
+        assert!(restore(saved).unwrap_err().to_string().contains(reason));
+    }
 }
 
 impl Operator {

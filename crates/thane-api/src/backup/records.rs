@@ -8,6 +8,7 @@ use std::io::{self, BufRead, Read as _};
 
 use bytes::Bytes;
 use thane::CollectExt;
+use thane::cells::DIRECTORY_PREFIX;
 use thane::consistent::{KeysBackup, Pair, Position};
 use thane::kv::Value;
 use thane::services::{external, prepared};
@@ -53,6 +54,10 @@ pub(super) enum Record {
     CatalogHistory(Bytes),
     QueriesHistory(Bytes),
     Member(thane::identity::Admitted),
+    /// Starts the section of shared keys.
+    Shared,
+    SharedKey(StoreKey),
+    SharedHistory(Bytes),
 }
 
 wire! {
@@ -73,7 +78,10 @@ wire! {
         14 StoreHistory(history),
         15 CatalogHistory(history),
         16 QueriesHistory(history),
-        17 Member(member)
+        17 Member(member),
+        18 Shared,
+        19 SharedKey(key),
+        20 SharedHistory(history)
     }
     struct StoreKey { key, value: Typed, expires, writes: Last }
     struct Message { publisher, number, time, payload }
@@ -117,6 +125,11 @@ pub(super) fn of(backup: Backup) -> Vec<Record> {
         records.push(Record::Store);
         records.extend(backup.histories.store.map(Record::StoreHistory));
         records.extend(keys.into_iter().map(Record::StoreKey));
+    }
+    if let Some(keys) = backup.shared {
+        records.push(Record::Shared);
+        records.extend(backup.histories.shared.map(Record::SharedHistory));
+        records.extend(keys.into_iter().map(Record::SharedKey));
     }
     if let Some(topics) = backup.topics {
         records.push(Record::Topics);
@@ -165,6 +178,13 @@ impl Record {
             Self::ConsistentKey(pair) => started(backup.consistent.as_mut())?.pairs.push(pair),
             Self::Store => backup.store = Some(Vec::new()),
             Self::StoreKey(key) => started(backup.store.as_mut())?.push(key),
+            Self::Shared => backup.shared = Some(Vec::new()),
+            // An entry of the directory would point this fleet at the cells of the saved one.
+            Self::SharedKey(key) => {
+                let is_allowed = !key.key.starts_with(DIRECTORY_PREFIX);
+                started(backup.shared.as_mut().filter(|_| is_allowed))?.push(key);
+            }
+            Self::SharedHistory(history) => backup.histories.shared = Some(history),
             Self::Topics => backup.topics = Some(Vec::new()),
             Self::Topic { name, settings } => {
                 started(backup.topics.as_mut())?.push(TopicHistory {

@@ -18,6 +18,8 @@ pub struct Summary {
     pub revision: Option<u64>,
     pub consistent: Option<Keys>,
     pub store: Option<Keys>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shared: Option<Keys>,
     pub topics: Option<Vec<Topic>>,
     /// Each external node, service and check counts as one key.
     pub catalog: Option<Keys>,
@@ -71,6 +73,7 @@ impl Summary {
                 self.consistent.is_some(),
             ),
             ("store", has_keys(&earlier.store), self.store.is_some()),
+            ("shared", has_keys(&earlier.shared), self.shared.is_some()),
             (
                 "topics",
                 earlier.topics.iter().flatten().next().is_some(),
@@ -124,6 +127,10 @@ impl Summary {
             }
             Record::Store => self.store = Some(Keys::default()),
             Record::StoreKey(key) => started(self.store.as_mut())?.add(&key.key, size(&key.value)),
+            Record::Shared => self.shared = Some(Keys::default()),
+            Record::SharedKey(key) => {
+                started(self.shared.as_mut())?.add(&key.key, size(&key.value))
+            }
             Record::Catalog => self.catalog = Some(Keys::default()),
             Record::CatalogEntry(key) => {
                 started(self.catalog.as_mut())?.add(&key.key, size(&key.value));
@@ -135,6 +142,7 @@ impl Summary {
             Record::Queries => self.queries = Some(Keys::default()),
             Record::Query(key) => started(self.queries.as_mut())?.add(&key.key, size(&key.value)),
             Record::StoreHistory(history)
+            | Record::SharedHistory(history)
             | Record::CatalogHistory(history)
             | Record::QueriesHistory(history) => {
                 thane::kv::backup::check_history(&history).map_err(io::Error::other)?;

@@ -81,6 +81,7 @@ fn sample() -> Backup {
                 messages: Vec::new(),
             },
         ]),
+        shared: None,
         catalog: None,
         queries: None,
         operator: None,
@@ -223,6 +224,21 @@ fn the_first_records_with_history_are_still_read() {
 }
 
 #[test]
+fn the_first_records_of_shared_keys_are_still_read() {
+    let start = b"\xf0\xc6\0\0\0\x01\x12\xf0\xc6\0\0\0\x04\x14\xc4\x01h";
+    let key = b"\xf0\xc6\0\0\0\x11\x13\xa1k\x81\xa7Counter\x05\xc0\xc4\x01w";
+    let mut backup = read_unverified(&[&records::header(0), &start[..], key].concat()).unwrap();
+    assert_eq!(backup.histories.shared, Some("h".into()));
+    let key = &mut backup.shared.as_mut().unwrap()[0];
+    assert_eq!((&*key.key, &key.value), ("k", &Value::Counter(5)));
+
+    key.key = "cells/eu".into();
+    backup.manifest = sample().manifest;
+    let error = Backup::read(&written(backup)[..]).unwrap_err();
+    assert!(error.to_string().contains("outside its section"));
+}
+
+#[test]
 fn the_first_operator_records_are_still_read() {
     let record = [
         &b"\x01\xa6policy\xc4\x01p\x07\xc4\x01\xc0\xc4\x20"[..],
@@ -315,7 +331,7 @@ fn other_kinds_of_files_are_recognized() {
         (&b""[..], "empty"),
         (br#"{"key":"a","value":"1"}"#, "thane kv import"),
         (&of_consul, "consul kv export"),
-        (&later, "format 5"),
+        (&later, "format 6"),
     ] {
         assert!(refusal(file).contains(advice), "{}", refusal(file));
     }

@@ -1,6 +1,7 @@
 //! The output of `thane backup`.
 
 use thane_api::backup::{Keys, Summary};
+use thane_api::documents::deletions::Deletions;
 use thane_term::format::plural;
 use thane_term::output::{CommandResult, Output};
 use thane_wire::rpc::RestoreReport;
@@ -18,6 +19,7 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
         revision,
         consistent,
         store,
+        shared,
         topics,
         catalog,
         queries,
@@ -54,7 +56,7 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
     let describe = |section: Option<&Keys>, counted: fn(u64) -> String| {
         section.map(|section| format!("{}, {}", counted(section.keys), size(section.bytes)))
     };
-    let rows = [
+    let mut rows = vec![
         (
             "created",
             Some(format!(
@@ -82,12 +84,21 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
             describe(operator.as_ref(), |keys| plural(keys, "operator record")),
         ),
     ];
-    let rows =
-        rows.map(|(name, text)| [name.to_owned(), text.unwrap_or_else(|| ABSENT.to_owned())]);
+    if manifest.cell.is_some() {
+        rows.push((
+            "shared",
+            describe(shared.as_ref(), |keys| plural(keys, "key")),
+        ));
+    }
+    let rows: Vec<_> = rows
+        .into_iter()
+        .map(|(name, text)| [name.to_owned(), text.unwrap_or_else(|| ABSENT.to_owned())])
+        .collect();
     Ok(output.plain_table(&rows, 1)?)
 }
 
-pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> CommandResult {
+/// `notes` is the summary that the agent has added to the report.
+pub(super) fn restored(report: &RestoreReport, notes: &str, output: &mut Output) -> CommandResult {
     let mut lines = Vec::new();
     if let Some((keys, revision)) = report.consistent_keys.zip(report.revision) {
         lines.push(format!(
@@ -125,6 +136,9 @@ pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> CommandRe
             "Kept topic '{topic}', which has changed since the backup. To replace it, delete it \
              and restore with -only=topics."
         ));
+    }
+    if Deletions::is_summary(notes) {
+        lines.push(notes.to_owned());
     }
     if lines.is_empty() {
         lines.push("The backup has nothing to restore.".to_owned());

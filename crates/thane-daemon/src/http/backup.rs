@@ -45,8 +45,8 @@ pub(super) fn routes(api: &mut Routes) {
         .query(
             "only",
             string(),
-            "The sections to restore, separated by commas: `consistent`, `store`, `topics`, \
-             `catalog`, `queries`, `operator`.",
+            "The sections to restore, separated by commas: `consistent`, `store`, `shared`, \
+             `topics`, `catalog`, `queries`, `operator`.",
         )
         .query(
             "above",

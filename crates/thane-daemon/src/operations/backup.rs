@@ -7,6 +7,7 @@ mod closed_tokens;
 mod operator;
 mod restore;
 mod save;
+mod shared;
 mod store;
 mod topics;
 

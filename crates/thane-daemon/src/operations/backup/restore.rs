@@ -4,23 +4,24 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use thane::access::{Access, Level, Need, Record};
+use thane::access::{Access, Level, Need, Record, Snapshot};
 use thane::consistent::{ConsistentKv, KeysBackup, Part, Position, REVISION_MARGIN};
 use thane::identity::Admitted;
 use thane::kv::Kv;
 use thane::services::{external, prepared};
 use thane::topics::cluster_log::LogId;
-use thane::{Error, ErrorKind, Node};
+use thane::{Error, ErrorCode, ErrorKind, Node};
 use thane_api::backup::{self, Backup, TopicHistory};
-use thane_api::documents::deletions::Deletions;
+use thane_api::documents::deletions::{Deletions, SharedKeys};
 use thane_term::local_time::unix_ms;
-use thane_wire::rpc::{RestoreBackup, RestoreReport, RestoreStatus};
+use thane_wire::rpc::{RestoreBackup, RestoreReport, RestoreStatus, Shared};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::{error, info};
 
 use super::operator::{self, OpenOperatorRecords, OpenRoster};
+use super::shared::SharedSection;
 use super::store::Section;
 use super::{
     OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background,
@@ -30,9 +31,10 @@ use crate::operations::identity::Roster;
 use crate::operations::store::InspectStore;
 use crate::operations::{Caller, Consistency, migration};
 
-const SECTIONS: [&str; 6] = [
+const SECTIONS: [&str; 7] = [
     "consistent",
     "store",
+    "shared",
     "topics",
     "catalog",
     "queries",
@@ -115,12 +117,40 @@ struct Plan {
     /// The system store, if the restore rolls back data that may have been copied from Consul.
     migrated: Option<Kv>,
     store: Option<Section>,
+    shared: Option<SharedSection>,
     catalog: Option<Section>,
     queries: Option<Section>,
     operator: Option<(Access, Vec<Record>)>,
+    /// All saved operator records, including those of keys that are no longer trusted.
+    saved_records: Vec<Record>,
     roster: Roster,
     members: Vec<Admitted>,
     topics: Option<(Node, Vec<TopicHistory>)>,
+}
+
+/// What a finished restore has to say, in addition to its report.
+#[derive(Debug, Default)]
+struct Outcome {
+    /// The saved policies that have been deleted or replaced since. Only the operator key can bring
+    /// them back.
+    differing: Vec<String>,
+    notes: String,
+}
+
+impl Outcome {
+    fn ensure_complete(&self) -> Result<(), Error> {
+        if self.differing.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "the backup was restored, except for these policies, which have been deleted or \
+             replaced since: {}. To grant their saved rules again, run 'thane backup restore \
+             -only=operator' with the operator key. {}",
+            self.differing.join(", "),
+            self.notes.replace('\n', " ")
+        );
+        Err(Error::coded(ErrorCode::PoliciesDiffer, message.trim_end()))
+    }
 }
 
 impl Caller {
@@ -182,6 +212,7 @@ impl Caller {
         let mut plan = Plan {
             above: options.above,
             logs,
+            shared: self.plan_shared(&mut backup, &options.only).await?,
             ..self.plan(backup).await?
         };
         let source = Box::pin(self.source_of(position, &plan)).await?;
@@ -237,6 +268,35 @@ impl Caller {
         } else {
             Ok(Source::Unrecognized)
         }
+    }
+
+    /// Takes the shared keys out of the backup. `only` are the sections that the operator has named.
+    async fn plan_shared(
+        &mut self,
+        backup: &mut Backup,
+        only: &[String],
+    ) -> Result<Option<SharedSection>, Error> {
+        let Some(keys) = backup.shared.take() else {
+            return Ok(None);
+        };
+        let history = backup.histories.shared.take();
+        history
+            .iter()
+            .try_for_each(thane::kv::backup::check_history)?;
+        let kv = match self
+            .call_if_enabled(Shared(InspectStore(Kv::clone)))
+            .await?
+        {
+            Some(kv) => kv,
+            None if keys.is_empty() => return Ok(None),
+            None => return Err(unsupported("shared keys", "this agent has no cell")),
+        };
+        let rolls_back = !only.is_empty() || self.call(OpenNode).await?.cells().list().len() <= 1;
+        let kv = if rolls_back { connected(kv)? } else { kv };
+        Ok(Some(SharedSection {
+            section: Section { kv, keys, history },
+            rolls_back,
+        }))
     }
 
     /// If the cluster does not have a section's feature, the section is skipped if it is empty, and
@@ -307,6 +367,7 @@ impl Caller {
             match self.call_if_enabled(OpenOperatorRecords).await? {
                 Some(access) => {
                     let node = self.call(OpenNode).await?;
+                    plan.saved_records.clone_from(&records);
                     let records = operator::restorable(&access, records)?;
                     node.ensure_admitted()?;
                     Box::pin(self.ensure_members_stay(&node, &access.snapshot(), &records)).await?;
@@ -414,6 +475,7 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
     let present = [
         backup.consistent.is_some(),
         backup.store.is_some(),
+        backup.shared.is_some(),
         backup.topics.is_some(),
         backup.catalog.is_some(),
         backup.queries.is_some(),
@@ -435,10 +497,18 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
             }
         }
     }
-    let [consistent, store, topics, catalog, queries, operator] =
-        SECTIONS.map(|section| only.is_empty() || only.iter().any(|name| name == section));
+    let [
+        consistent,
+        store,
+        shared,
+        topics,
+        catalog,
+        queries,
+        operator,
+    ] = SECTIONS.map(|section| only.is_empty() || only.iter().any(|name| name == section));
     backup.consistent.take_if(|_| !consistent);
     backup.store.take_if(|_| !store);
+    backup.shared.take_if(|_| !shared);
     backup.topics.take_if(|_| !topics);
     backup.catalog.take_if(|_| !catalog);
     backup.queries.take_if(|_| !queries);
@@ -463,6 +533,11 @@ impl Plan {
             present.extend(lasting.map(|entry| entry.key));
             saved.extend(keys.iter().map(|key| &*key.key));
         }
+        if let Some(shared) = self.shared.as_ref().filter(|shared| shared.rolls_back) {
+            let lasting = shared.present().filter(|entry| entry.ends.is_none());
+            present.extend(lasting.map(|entry| entry.key));
+            saved.extend(shared.section.keys.iter().map(|key| &*key.key));
+        }
         match present.first() {
             Some(example) if !present.iter().any(|key| saved.contains(&**key)) => {
                 Err(Error::conflict(format!(
@@ -485,7 +560,8 @@ impl Plan {
             report.consistent_keys = Some(keys.pairs.len() as u64);
             in_background(|| drop(keys)).await?;
         }
-        self.execute_gradual_sections(&mut report, show)
+        let outcome = self
+            .execute_gradual_sections(&mut report, show)
             .await
             .map_err(|error| {
                 Error::new(
@@ -493,6 +569,10 @@ impl Plan {
                     format!("the restore is incomplete: {error}; run it again to finish it"),
                 )
             })?;
+        outcome.ensure_complete()?;
+        if !outcome.notes.is_empty() {
+            show(outcome.notes);
+        }
         Ok(report)
     }
 
@@ -501,7 +581,8 @@ impl Plan {
         self,
         report: &mut RestoreReport,
         show: &(dyn Fn(String) + Sync),
-    ) -> Result<(), Error> {
+    ) -> Result<Outcome, Error> {
+        let mut outcome = Outcome::default();
         let mut deletions = Deletions::default();
         let mut warning = self.warning;
         if let Some((node, backup_time)) = &self.rebuild {
@@ -529,6 +610,16 @@ impl Plan {
             deletions.expired = tally.expired;
             deletions.lacks_history = section.history.is_none() && !section.keys.is_empty();
         }
+        if let Some(shared) = &self.shared {
+            let progress = |percent| show(format!("Restoring shared keys: {percent}%"));
+            let (tally, kept) = shared.restore(progress).await?;
+            deletions.shared = Some(SharedKeys {
+                restored: tally.restored,
+                kept,
+            });
+            deletions.shared_keys = tally.deleted;
+            deletions.expired += tally.expired;
+        }
         if let Some(section) = &self.catalog {
             let progress = |percent| show(format!("Restoring external services: {percent}%"));
             let tally = store::restore(section, external::PREFIX, progress).await?;
@@ -552,7 +643,12 @@ impl Plan {
                     .new
                     .into(),
             );
-            self.roster.import(self.members, &access.snapshot());
+            let known = access.snapshot();
+            self.roster.import(self.members, &known);
+            let policies = known.differing_policies(&self.saved_records);
+            outcome
+                .differing
+                .extend(policies.into_iter().map(Snapshot::name_in));
         }
         if let Some((node, saved)) = &self.topics {
             topics::restore(node, saved, report, show).await?;
@@ -562,13 +658,10 @@ impl Plan {
             in_background(|| drop(section)).await?;
         }
         let notes: Vec<_> = deletions.summary().into_iter().chain(warning).collect();
-        if !notes.is_empty() {
-            let summary = notes.join("\n");
-            summary
-                .lines()
-                .for_each(|line| info!(target: "agent", "{line}"));
-            show(summary);
+        outcome.notes = notes.join("\n");
+        for line in outcome.notes.lines() {
+            info!(target: "agent", "{line}");
         }
-        Ok(())
+        Ok(outcome)
     }
 }

@@ -7,13 +7,13 @@ use thane::kv::backup::history;
 use thane::services::{external, prepared};
 use thane::{Error, Freshness};
 use thane_api::backup::{Backup, BackupFile, Manifest};
-use thane_wire::rpc::BackupPart;
+use thane_wire::rpc::{BackupPart, Shared};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::operator::{self, OpenOperatorRecords, OpenRoster};
 use super::{
     OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background,
-    store, topics,
+    shared, store, topics,
 };
 use crate::operations::export::ReadAtOneMoment;
 use crate::operations::store::InspectStore;
@@ -104,6 +104,13 @@ impl Caller {
             let entries = self.call(ReadAtOneMoment(vec![String::new()])).await?;
             backup.store = Some(store::saved(kv, entries).await?);
         }
+        if let Some(kv) = self
+            .call_if_enabled(Shared(InspectStore(Kv::clone)))
+            .await?
+        {
+            backup.histories.shared = Some(history(&kv, "").await?);
+            backup.shared = Some(shared::saved(&kv).await?);
+        }
         if let Some(node) = &node {
             backup.topics = Some(topics::saved(node, consistency).await?);
         }
@@ -123,6 +130,7 @@ impl Caller {
         backup.operator = access.as_ref().map(operator::saved);
         backup.members = self.call(OpenRoster).await?.lasting();
         if backup.store.is_none()
+            && backup.shared.is_none()
             && backup.topics.is_none()
             && backup.catalog.is_none()
             && access.is_none()

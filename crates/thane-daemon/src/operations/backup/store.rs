@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane::kv::backup::{self, RESETS_PREFIX, SavedKey, SavedPart};
+use thane::kv::backup::{self, CounterTotal, RESETS_PREFIX, SavedKey, SavedPart};
 use thane::kv::{Action, Edit, Entry, Kv, Value};
 use thane::{CollectExt, Error};
 use thane_api::backup::{Backup, RESTORE_MARKER, StoreKey};
@@ -83,7 +83,7 @@ pub(super) struct Section {
     pub(super) history: Option<Bytes>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     /// The number of unexpired keys in the backup.
     pub(super) restored: u64,
@@ -98,11 +98,25 @@ pub(super) async fn restore(
     prefix: &str,
     progress: impl Fn(usize),
 ) -> Result<Tally, Error> {
-    let Section { kv, keys, history } = section;
-    if let Some(history) = history {
-        backup::merge(kv, history.clone(), keys.iter().map(saved_key)).await?;
-    }
+    merge(section).await?;
+    roll_back(section, section.kv.list(prefix), progress).await
+}
 
+/// Merges the section like a replica, which adds the writes that the store has never seen.
+pub(super) async fn merge(Section { kv, keys, history }: &Section) -> Result<(), Error> {
+    match history {
+        Some(history) => backup::merge(kv, history.clone(), keys.iter().map(saved_key)).await,
+        None => Ok(()),
+    }
+}
+
+/// Writes the keys that differ from the section, and deletes those of `present` that it does not
+/// have.
+pub(super) async fn roll_back(
+    Section { kv, keys, .. }: &Section,
+    present: impl Iterator<Item = Entry>,
+    progress: impl Fn(usize),
+) -> Result<Tally, Error> {
     // An earlier release shows resets as keys, and saves them.
     let keys = keys
         .iter()
@@ -126,10 +140,11 @@ pub(super) async fn restore(
         kv,
         edits: Vec::new(),
         bytes: 0,
+        counters: Vec::new(),
     };
     let mut deleted = 0;
     // Delete first, to free up space in a store that is nearly full.
-    for (index, entry) in kv.list(prefix).enumerate() {
+    for (index, entry) in present.enumerate() {
         if !wanted.contains(&*entry.key) {
             let delete = Edit {
                 key: entry.key.to_string(),
@@ -154,7 +169,7 @@ pub(super) async fn restore(
             yield_now().await;
         }
     }
-    batch.write().await?;
+    batch.write_all().await?;
     Ok(Tally {
         restored: (keys.len() + running.len()) as u64,
         deleted,
@@ -169,6 +184,7 @@ pub(super) fn limit_lifetimes(backup: &mut Backup) {
     for at in backup
         .store
         .iter_mut()
+        .chain(&mut backup.shared)
         .flatten()
         .filter_map(|key| key.expires.as_mut())
     {
@@ -192,8 +208,8 @@ fn matches(entry: &Entry, saved: &StoreKey) -> bool {
 }
 
 /// Returns the actions that restore a counter, less the parts that have expired since the backup.
-/// An agent has only one part in a counter, so a part that has to be written again gets the
-/// lifetime of the whole key.
+/// [`Action::Count`] stands for the counter's value. A restore writes only one part, so an amount
+/// that has to be written again gets the lifetime of the whole key.
 fn counter_actions(
     saved: &StoreKey,
     sum: i64,
@@ -212,9 +228,8 @@ fn counter_actions(
         });
     match difference {
         Some(0) => Vec::new(),
-        // Unlike a deletion, this cannot collide with a concurrent increment, even on an earlier
-        // release.
-        Some(difference) => vec![Action::Count(difference)],
+        // The present parts stay, so this cannot collide with a concurrent increment.
+        Some(_) => vec![Action::Count(wanted)],
         None => vec![Action::Delete, Action::Count(wanted)],
     }
 }
@@ -269,16 +284,23 @@ struct Batch<'a> {
     kv: &'a Kv,
     edits: Vec<Edit>,
     bytes: usize,
+    /// These are batched separately, because each batch adds a writer to the store's history.
+    counters: Vec<CounterTotal>,
 }
 
 impl Batch<'_> {
     /// Adds the edits of one key. They are written together unless there are too many for one
-    /// batch.
+    /// batch. An [`Action::Count`] sets the counter's value.
     async fn add(&mut self, edits: Vec<Edit>) -> Result<(), Error> {
         if self.edits.len() + edits.len() > BATCH_EDITS_MAX || self.bytes > BATCH_BYTES {
             self.write().await?;
         }
         for edit in edits {
+            if let Action::Count(total) = edit.action {
+                self.counters
+                    .push(CounterTotal::new(edit.key, total, edit.lasts));
+                continue;
+            }
             if self.edits.len() == BATCH_EDITS_MAX {
                 self.write().await?;
             }
@@ -286,6 +308,18 @@ impl Batch<'_> {
                 self.bytes += value.len();
             }
             self.edits.push(edit);
+        }
+        if self.counters.len() >= BATCH_EDITS_MAX {
+            self.write_all().await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the edits first, because they delete the keys that had another type.
+    async fn write_all(&mut self) -> Result<(), Error> {
+        self.write().await?;
+        if !self.counters.is_empty() {
+            backup::set_counters(self.kv, std::mem::take(&mut self.counters)).await?;
         }
         Ok(())
     }
@@ -500,6 +534,53 @@ mod tests {
             section.kv.remove("door", "admin").await.unwrap();
             assert!(section.kv.get("door").unwrap().ends.is_some());
         }
+    }
+
+    #[tokio::test]
+    async fn concurrent_restores_correct_a_counter_once() {
+        let [a, b] = [start("a").await, start("b").await];
+        let counters = ["deleted", "grown", "retyped"];
+        for key in counters {
+            a.kv().count(key, 100).await.unwrap();
+        }
+        let history = Some(backup::history(&a.kv(), "").await.unwrap());
+        let keys = save(&a.kv()).await.unwrap();
+        a.kv().delete("deleted").await.unwrap();
+        a.kv().count("grown", 50).await.unwrap();
+        a.kv().put("retyped", "text").await.unwrap();
+        // The members have the same keys, but have not met, so neither sees the other's restore.
+        let copy = Section {
+            kv: b.kv(),
+            history: Some(backup::history(&a.kv(), "").await.unwrap()),
+            keys: save(&a.kv()).await.unwrap(),
+        };
+        merge(&copy).await.unwrap();
+        let section = |node: &Node| Section {
+            kv: node.kv(),
+            keys: keys.clone(),
+            history: history.clone(),
+        };
+        for (node, increment) in [(&a, 1), (&b, 2)] {
+            restore(&section(node), "", drop).await.unwrap();
+            for key in counters {
+                assert_eq!(
+                    node.kv().count(key, increment).await.unwrap(),
+                    100 + increment
+                );
+            }
+        }
+
+        b.join(a.local_addr()).await.unwrap();
+        let all_are = |total| {
+            let has_total = |kv: Kv| {
+                let values = kv.list("").map(|entry| entry.value);
+                values.eq(vec![Value::Counter(total); counters.len()])
+            };
+            has_total(a.kv()) && has_total(b.kv())
+        };
+        wait_until_async("one correction and both increments", async || all_are(103)).await;
+        restore(&section(&a), "", drop).await.unwrap();
+        wait_until_async("a later restore", async || all_are(100)).await;
     }
 
     #[tokio::test]
