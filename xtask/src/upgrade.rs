@@ -110,7 +110,8 @@ fn upgrade(Options { old, new, plant }: &Options, setup: Setup) -> Result<()> {
     load.verify(&cluster, None).context("after the upgrade")
 }
 
-/// Two voters and a member miss a recovery under the earlier release, and return upgraded.
+/// Two voters and a member miss a recovery under the earlier release, and return upgraded. The voters
+/// accept a write before they meet it, so the operator has to choose it.
 fn upgrade_after_recovery(Options { old, new, .. }: &Options) -> Result<()> {
     const KEY: &str = "thane/consistent/owner";
     let mut cluster = Cluster::create(old, Setup::Init)?;
@@ -132,6 +133,17 @@ fn upgrade_after_recovery(Options { old, new, .. }: &Options) -> Result<()> {
     cluster.start("bc", new)?;
     write(&cluster, 'b', "4")?;
     cluster.start("ad", new)?;
+    let recovered = eventually(|| {
+        let report = cluster.client('b').call("GET thane/doctor")?.to_string();
+        let (_, advice) = report
+            .split_once("adopt -force ")
+            .context("no advice yet")?;
+        Ok(advice.split('\'').next().unwrap_or_default().to_owned())
+    })?;
+    let kept = eventually(|| cluster.client('b').call(&format!("GET {KEY}?raw")))?;
+    ensure!(kept == 4, "the working quorum has lost its write");
+    let surrender = format!("PUT thane/order/adopted/{recovered}?force");
+    cluster.client('b').call(&surrender)?;
     for client in cluster.running() {
         eventually(|| {
             ensure!(

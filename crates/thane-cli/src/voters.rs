@@ -1,5 +1,6 @@
 //! `thane voters`: manages the members that run Raft.
 
+mod adopt;
 mod directory;
 mod resize;
 mod table;
@@ -37,7 +38,7 @@ const REVISION_MIN: u64 = 10_u64.pow(13);
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
     Command::new(add_flags, add),
-    Command::new(adopt_flags, adopt),
+    Command::new(adopt::flags, adopt::run),
     Command::new(recover_flags, recover),
     Command::new(remove_flags, remove),
     Command::new(resize::flags, resize::run),
@@ -218,32 +219,6 @@ pub(super) fn add(parsed: &Parsed, output: &mut Output) -> CommandResult {
     Ok(())
 }
 
-fn adopt_flags() -> FlagSet {
-    with_connection(FlagSet::new(
-        "voters adopt [flags] ID",
-        "Admit the members of another Raft log",
-        "Lets the members of another Raft log join this cluster, once that log has no quorum. \
-         'thane doctor' shows the ID of a refused member's log. They bring their store and topics \
-         along, including deletions, and set their consistent keys aside.\n\
-         \n\
-         This cannot be undone. Never adopt the log of a drill or of a copy. On a removed voter \
-         that was recovered, this replaces its former cluster's log even if that has a quorum.",
-    ))
-    .mixed()
-}
-
-fn adopt(parsed: &Parsed, output: &mut Output) -> CommandResult {
-    if parsed.args().len() != 1 {
-        return Err(Failure::Usage("Expected one log ID."));
-    }
-    change(
-        parsed,
-        output,
-        "adopt",
-        "Adopted log {}. Its members join when they next try their seeds.",
-    )
-}
-
 pub(super) fn remove_flags() -> FlagSet {
     with_key_file(with_connection(FlagSet::new(
         "voters remove [flags] MEMBER",
@@ -300,7 +275,8 @@ pub(super) fn recover_flags() -> FlagSet {
         "Restart from a single voter after the quorum is permanently lost",
         "Makes the voter with this -data-dir the only voter, after a majority of the voters has \
          been permanently lost. Stop its agent first. Entries that only the other voters had are \
-         lost. The other former voters set their logs aside when they meet this one.\n\
+         lost. A former voter sets its log aside when it meets this one, unless it has such \
+         entries. It then waits for 'thane voters adopt'.\n\
          \n\
          With -look, only shows this voter's last entry. Recover the voter whose last entry is the \
          highest.\n\

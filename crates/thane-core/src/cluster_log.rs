@@ -4,6 +4,8 @@
 //! makes one log replace another.** No clock takes part: a drill is newer than production.
 //! `rules.rs` has the rules, each with its reason.
 
+mod choices;
+mod cover;
 pub(crate) mod history;
 pub(crate) mod meeting;
 mod remedy;
@@ -19,7 +21,12 @@ use thane_wire::wire;
 use thane_wire::wire::Most;
 
 #[doc(hidden)]
+pub use self::choices::AdoptedRecovery;
+#[doc(hidden)]
+pub use self::cover::{Cover, EntryId, GroupCover};
+#[doc(hidden)]
 pub use self::history::{HistoryRow, LogHistory, Standing, VoterList};
+use self::meeting::NewerWrites;
 use crate::Error;
 
 /// Maximum number of logs that a log lists as replaced.
@@ -54,6 +61,12 @@ impl LogId {
             recoveries: raft >> BIRTH_BITS,
             tie_break: 0,
         }
+    }
+
+    /// Whether the log `by` means `other` when it lists this ID. For another cluster's log, that
+    /// includes all its recoveries.
+    fn names(self, other: Self, by: Self) -> bool {
+        self == other || self.origin == other.origin && self.origin != by.origin
     }
 }
 
@@ -123,9 +136,7 @@ impl ClusterLog {
     }
 
     pub(crate) fn lists(&self, other: LogId) -> bool {
-        self.replaces
-            .iter()
-            .any(|id| *id == other || id.origin == other.origin && id.origin != self.id.origin)
+        self.replaces.iter().any(|id| id.names(other, self.id))
     }
 
     /// Whether this log has adopted one of its own recoveries with this number.
@@ -174,6 +185,54 @@ pub struct LogRefusal {
     pub addr: SocketAddr,
     /// The cause, and the command that resolves it.
     pub reason: String,
+    /// Its log.
+    pub log: LogId,
+    /// The number of log entries with clients' writes that its voter had at least, and that this
+    /// member's log lacks. It is 0 if the peer has not reported any.
+    pub newer_writes: u64,
+    /// Whether its cluster has refused this member's log, and still has a quorum.
+    pub has_quorum: bool,
+}
+
+/// What a voter must know about its member's log.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogView {
+    /// The member's log.
+    pub log: ClusterLog,
+    /// Its history.
+    pub history: LogHistory,
+    /// The move that waits for the voter.
+    pub release: Option<Release>,
+    /// A recovery that lacks some of the voter's writes, and on which no operator has decided.
+    pub awaited: Option<LogId>,
+    pub(crate) newer_writes: Option<NewerWrites>,
+}
+
+impl LogView {
+    /// Returns the recoveries of its own that the log has adopted, if there are any.
+    pub fn adopted_recovery(&self) -> Option<AdoptedRecovery> {
+        self.history.choices.adopted_recovery(self.log.id)
+    }
+
+    /// Returns the number of writes that the voter had, and another log lacked, when they last met.
+    pub fn writes_missing_in(&self, log: LogId) -> u64 {
+        let writes = self.newer_writes.filter(|it| it.than == log);
+        writes.map_or(0, |it| it.count)
+    }
+}
+
+/// Asks a voter to give up its Raft log. It must respond with [`LogCommand::VoterReleased`] or
+/// [`LogCommand::VoterKeptLog`].
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Release {
+    /// The log to which the member would move.
+    pub to: LogId,
+    /// The entries that this log has, or `None` if an operator has given up whatever it lacks.
+    pub cover: Option<Cover>,
 }
 
 /// Changes what a node knows about its log.
@@ -189,11 +248,26 @@ pub enum LogCommand {
     },
     /// Another Raft group of the log has accepted a write.
     MarkUsed,
-    /// Lets the members of these logs move to this one.
+    /// Lets the members of these logs move to this one, except for voters that would lose writes.
+    Replace(Vec<LogId>),
+    /// Lets the members of these logs move to this one, even voters that lose writes.
     Adopt(Vec<LogId>),
+    /// Gives up this log for one of its recoveries, whatever that lacks.
+    Surrender(LogId),
+    /// Calls the members of the [awaited](LogView::awaited) log again.
+    MeetAwaited,
+    /// The voter has stopped and set its Raft log aside, so that the member can move to this log.
+    VoterReleased(LogId),
+    /// The voter has writes that another log lacks.
+    VoterKeptLog {
+        /// The other log.
+        to: LogId,
+        /// The number of entries with such writes.
+        writes: u64,
+    },
     /// The operator has configured these voters, sorted by name.
     ExpectVoters(Vec<String>),
-    /// Whether the voter on this member has a Raft log. The node assumes so at its start.
+    /// Whether the voter on this member has a Raft log.
     VoterHasLog(bool),
     /// The result of a [`VoterCheck`].
     VotersResponded {
@@ -218,7 +292,8 @@ pub struct VoterCheck {
 }
 
 impl VoterCheck {
-    /// Starts the topics layer's notification with a check. No topic's name contains it.
+    /// Starts the topics layer's notification with a check. By itself, it announces a new
+    /// [`LogView`]. No topic's name contains it.
     pub const PREFIX: &[u8] = b"\n";
 }
 
@@ -244,7 +319,8 @@ wire! {
     struct LogRow { log, listed_birth }
     struct VoterCheck { refused, voters }
     enum LogCommand {
-        0 Confirm { raft, is_used }, 1 Adopt(ids), 2 ExpectVoters(names), 3 MarkUsed, 4 VoterHasLog(has_log),
-        5 VotersResponded { refused, voters },
+        0 Confirm { raft, is_used }, 1 Replace(ids), 2 ExpectVoters(names), 3 MarkUsed, 4 VoterHasLog(has_log),
+        5 VotersResponded { refused, voters }, 6 Adopt(ids), 7 Surrender(to), 8 VoterReleased(to), 9 VoterKeptLog { to, writes },
+        10 MeetAwaited,
     }
 }

@@ -45,7 +45,9 @@
 //! | `types`, `forms`, `validation` | messages between voters, their encoding, and their rules |
 //! | `service` | the lifecycle of a voter: bootstrap, and restarts when the disk fails |
 //! | `recovery`, `disaster_recovery` | recovery from the loss of a quorum, or of all disks |
+//! | `stepping_aside`, `client_writes` | giving up a log for another, if that loses no write |
 
+mod client_writes;
 mod disaster_recovery;
 mod disk;
 mod disk_error;
@@ -72,6 +74,7 @@ mod service;
 mod simulation;
 mod start;
 mod state_machine;
+mod stepping_aside;
 mod types;
 mod validation;
 

@@ -14,12 +14,15 @@ use openraft::entry::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogIdOptionExt as _, LogState, RaftLogReader};
 use thane::sync::lock;
+use thane::topics::authority::WriteMark;
+use thane::topics::cluster_log::Cover;
 use thane_wire::DecodeError;
 use tokio::sync::{oneshot, watch};
 
+use crate::client_writes::{count_uncovered, is_write};
 use crate::disk::{Content, Disk, Write};
 use crate::forms::{decode, encode};
-use crate::types::{DiskId, Entry, LogId, TypeConfig, Vote, entry_size};
+use crate::types::{DiskId, Entry, LogCommand, LogId, TypeConfig, Vote, entry_size};
 
 /// Maximum total size of the entries in one request to a follower. A single entry may exceed it.
 const REQUEST_BYTES: usize = 512 << 10;
@@ -64,6 +67,18 @@ struct SizeAlarm {
 }
 
 impl CachedLog {
+    /// The entries with clients' writes, newest first.
+    fn writes(&self) -> impl Iterator<Item = LogId> {
+        let writes = self.entries.values().rev().filter(|entry| is_write(entry));
+        writes.map(|entry| entry.log_id)
+    }
+
+    /// Whether the snapshot may have replaced this entry. It does not list its entries.
+    fn may_have_purged(&self, term: u64, index: u64) -> bool {
+        self.purged
+            .is_some_and(|purged| index <= purged.index && term <= purged.leader_id.term)
+    }
+
     fn check_alarm(&mut self) {
         let is_due =
             |alarm: &mut SizeAlarm| self.entries.len() > alarm.entries || self.bytes > alarm.bytes;
@@ -182,6 +197,61 @@ impl Log {
         let ours = cached.entries.get(&theirs.index).map(|entry| entry.log_id);
         let ours = ours.or(cached.purged.filter(|purged| purged.index == theirs.index));
         ours.map_or(theirs > committed, |ours| ours != theirs)
+    }
+
+    /// The number of entries with clients' writes that a recovery with this cover lacks.
+    pub(crate) fn count_uncovered(&self, cover: &Cover) -> u64 {
+        let cached = self.cached();
+        count_uncovered(cover, self.group, cached.writes(), cached.purged)
+    }
+
+    pub(crate) fn has_write(&self, WriteMark { term, index, .. }: WriteMark) -> bool {
+        let cached = self.cached();
+        match cached.entries.get(&index) {
+            // Reverted voters may use a term again, and start it with other entries.
+            Some(entry) => entry.log_id.leader_id.term == term && is_write(entry),
+            None => cached.may_have_purged(term, index),
+        }
+    }
+
+    pub(crate) fn has_entry(&self, id: LogId) -> bool {
+        let cached = self.cached();
+        match cached.entries.get(&id.index) {
+            Some(entry) => entry.log_id == id,
+            None => cached.may_have_purged(id.leader_id.term, id.index),
+        }
+    }
+
+    /// The last entry with a client's write, up to the entry `until` if there is one.
+    pub(crate) fn last_write(&self, until: Option<LogId>) -> Option<LogId> {
+        let is_in_range = |write: &LogId| until.is_none_or(|until| *write <= until);
+        self.cached().writes().find(is_in_range)
+    }
+
+    /// The last entry that a later leader could not simply add again: a client's write, a change of the
+    /// voters, or a signing key.
+    pub(crate) fn last_lasting(&self) -> Option<LogId> {
+        let is_lasting = |entry: &&Entry| match &entry.payload {
+            EntryPayload::Blank => false,
+            EntryPayload::Membership(_) => true,
+            EntryPayload::Normal(command) => {
+                is_write(entry) || matches!(**command, LogCommand::Key { .. })
+            }
+        };
+        let cached = self.cached();
+        let last = cached.entries.values().rfind(is_lasting);
+        last.map(|entry| entry.log_id).or(cached.purged)
+    }
+
+    /// The writes that remove all entries after this one, even if they were committed.
+    pub(crate) fn undo_writes(&self, last: LogId) -> [Write; 2] {
+        let removed = Write::Remove {
+            group: self.group,
+            from: last.index + 1,
+            until: u64::MAX,
+        };
+        let committed = self.committed().min(Some(last));
+        [removed, self.set(COMMITTED, encode(&committed))]
     }
 
     fn cached(&self) -> MutexGuard<'_, CachedLog> {

@@ -12,9 +12,9 @@ use thane::consistent::Replica;
 use thane::identity::Role;
 use thane::task::boxed;
 use thane::topics::authority::{Answer, Card, Question, Reply, Request, VoterStatus};
-use thane::topics::cluster_log::{ClusterLog, LogCommand};
+use thane::topics::cluster_log::{ClusterLog, LogCommand, LogView};
 use thane::{CommandError, Error, Host, Node, Status};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::roles;
 use crate::types::VoterResponse;
@@ -110,6 +110,15 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// The log that the member belongs to.
     fn cluster_log(&self) -> impl Future<Output = Option<ClusterLog>> + Send {
         future::ready(None)
+    }
+
+    fn log_view(&self) -> impl Future<Output = Option<LogView>> + Send {
+        future::ready(None)
+    }
+
+    /// Changes whenever [`Member::log_view`] does.
+    fn log_changes(&self) -> Option<watch::Receiver<()>> {
+        None
     }
 
     fn command_log(&self, _command: LogCommand) -> impl Future<Output = ()> + Send {
@@ -325,6 +334,14 @@ impl Member for Node {
 
     async fn cluster_log(&self) -> Option<ClusterLog> {
         Self::cluster_log(self).await
+    }
+
+    async fn log_view(&self) -> Option<LogView> {
+        Self::log_view(self).await
+    }
+
+    fn log_changes(&self) -> Option<watch::Receiver<()>> {
+        Some(Self::log_changes(self))
     }
 
     async fn command_log(&self, command: LogCommand) {

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -164,6 +165,9 @@ impl<M: Member> VoterConnection<M> {
         what: VoterRequest,
         timeout: Duration,
     ) -> Result<VoterResponse, Unreachable<TypeConfig>> {
+        if what.leader().is_some() && self.shared.lacks_write.load(Ordering::Relaxed) {
+            return Err(unreachable("this leader lacks an acknowledged write"));
+        }
         self.network
             .call(&self.name, self.to, &what, timeout)
             .await

@@ -19,6 +19,7 @@ use crate::disk_error::DiskError;
 use crate::forms::decode;
 use crate::member::{Lineage, Member};
 use crate::raft_group::RaftGroup;
+use crate::service::Stop;
 use crate::state_machine::SNAPSHOT;
 use crate::types::{Entry, LogCommand};
 
@@ -34,7 +35,7 @@ pub(crate) const SUPERSEDED: &str = "the voters have lost their disks, or two gr
 
 /// Returns once an unused log turns out to have a predecessor. Never returns after any group has
 /// been used.
-pub(crate) async fn discovered<M: Member>(groups: Vec<Arc<RaftGroup<M>>>) -> String {
+pub(crate) async fn discovered<M: Member>(groups: Vec<Arc<RaftGroup<M>>>) -> Stop {
     // A new voter of a used log also looks unused, but only briefly, while it replays the first
     // entries.
     let mut was_suspected = false;
@@ -44,7 +45,7 @@ pub(crate) async fn discovered<M: Member>(groups: Vec<Arc<RaftGroup<M>>>) -> Str
             is_suspected |= group.lineage().await == Lineage::HasPredecessor;
         }
         if is_suspected && was_suspected {
-            return SUPERSEDED.to_owned();
+            return Stop::Failed(SUPERSEDED.to_owned());
         }
         was_suspected = is_suspected;
         sleep(CHECK_INTERVAL).await;
@@ -107,7 +108,7 @@ pub(crate) async fn read_when_closed<M: Member>(
 }
 
 /// Whether a disk has a log in which nothing was ever proposed.
-fn is_unused(content: &Content) -> bool {
+pub(crate) fn is_unused(content: &Content) -> bool {
     let is_housekeeping = |row| match decode::<Entry>(row).map(|entry| entry.payload) {
         Ok(EntryPayload::Blank | EntryPayload::Membership(_)) => true,
         Ok(EntryPayload::Normal(command)) if matches!(&*command, LogCommand::Decide { own, .. } if !own.is_empty()) => {

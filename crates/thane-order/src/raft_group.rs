@@ -12,6 +12,8 @@ mod election;
 mod excerpts;
 mod first_use;
 mod followers;
+mod jumps;
+mod lost_writes;
 mod membership;
 mod proposals;
 mod renewals;
@@ -47,10 +49,12 @@ use tokio::time::{Instant, timeout};
 
 use self::access_control::Callers;
 pub(crate) use self::access_control::is_voter_elsewhere;
+pub(crate) use self::binding::follow_member;
 use self::confirmation::Confirmations;
 use self::consistent_keys::KeysState;
 use self::excerpts::HeldPolls;
 use self::followers::Snapshots;
+use self::lost_writes::LostWrites;
 use self::requests::Loading;
 use self::reverted::VotingFloor;
 use self::versions::LargeTransactions;
@@ -62,6 +66,7 @@ use crate::log::Log;
 use crate::member::{IncomingCall, Member, PlantedBug};
 use crate::network::{Replication, VoterNetwork};
 use crate::recovery::{is_refused, reverted_id};
+use crate::service::Stop;
 use crate::state_machine::{SharedState, Snapshot, StateMachine};
 use crate::types::{
     ANY_DISK, AppendEntriesResponse, DiskId, LOG_VERSION, Proposal, Setup, SnapshotMeta,
@@ -103,6 +108,10 @@ pub(crate) struct RaftGroup<M: Member> {
     disk: Disk,
     /// The member's log when it last matched this voter's.
     bound: Mutex<Option<thane::topics::cluster_log::LogId>>,
+    /// A recovery on which an operator must decide, because it lacks some of this voter's writes.
+    awaited: Mutex<Option<thane::topics::cluster_log::LogId>>,
+    adopted_recovery: Mutex<Option<thane::topics::cluster_log::AdoptedRecovery>>,
+    lost_writes: LostWrites,
     log: Log,
     pub(crate) raft: Raft<TypeConfig, StateMachine<M>>,
     shared: Arc<SharedState>,
@@ -135,7 +144,7 @@ pub(crate) struct RaftGroup<M: Member> {
     /// Held during a membership change or a leadership transfer.
     membership_lock: tokio::sync::Mutex<()>,
     /// Why the group has to be restarted.
-    given_up: watch::Sender<Option<String>>,
+    given_up: watch::Sender<Option<Stop>>,
     since: Instant,
 }
 
@@ -242,6 +251,9 @@ impl<M: Member> RaftGroup<M> {
             keys: KeysState::default(),
             extensions: Mutex::default(),
             bound: Mutex::new(crate::replaced::binding(content).map(|log| log.id)),
+            awaited: Mutex::default(),
+            adopted_recovery: Mutex::default(),
+            lost_writes: LostWrites::default(),
             confirmations: Confirmations::default(),
             snapshots: Snapshots::default(),
             held_polls: HeldPolls::default(),
@@ -253,6 +265,7 @@ impl<M: Member> RaftGroup<M> {
             since,
         });
         raft_group.note_reported(loading.reported);
+        raft_group.note_write(loading.last_write);
         tasks.spawn(boxed(Arc::clone(&raft_group).serve_voters()));
         tasks.spawn(boxed(Arc::clone(&raft_group).serve_members(loading.calls)));
         tasks.spawn(boxed(Arc::clone(&raft_group).order(waiting)));
@@ -284,11 +297,11 @@ impl<M: Member> RaftGroup<M> {
     }
 
     fn give_up(&self, why: String) {
-        self.given_up.send_replace(Some(why));
+        self.given_up.send_replace(Some(Stop::Failed(why)));
     }
 
     /// Waits until the group has failed. Returns the reason.
-    pub(crate) async fn failed(&self) -> String {
+    pub(crate) async fn failed(&self) -> Stop {
         // Unlike the full metrics, these do not change with every write. The channel closes when
         // Raft stops.
         let mut server = self.raft.server_metrics();
@@ -300,9 +313,9 @@ impl<M: Member> RaftGroup<M> {
         }
         let fatal = self.metrics().running_state.err();
         fatal
-            .map(|fatal| readable_error(fatal.to_string()))
+            .map(|fatal| Stop::Failed(readable_error(fatal.to_string())))
             .or_else(|| given_up.borrow().clone())
-            .unwrap_or_else(|| "Raft has stopped".to_owned())
+            .unwrap_or_else(|| Stop::Failed("Raft has stopped".to_owned()))
     }
 
     /// All other voters, by disk and name.
@@ -486,6 +499,11 @@ impl<M: Member> RaftGroup<M> {
             VoterRequest::IsPrefix { log, membership } => {
                 VoterResponse::yes_if(self.is_prefix(log, membership))
             }
+            VoterRequest::HasWrite(write) => {
+                self.note_write(Some(write));
+                VoterResponse::yes_if(self.log.has_write(write))
+            }
+            VoterRequest::HasEntry(entry) => VoterResponse::yes_if(self.log.has_entry(entry)),
             VoterRequest::Retire => self.retire(by).await?,
             VoterRequest::IsSaving => VoterResponse::yes_if(self.shared.has_next_snapshot()),
         })

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use openraft::BasicNode;
 use openraft::entry::EntryPayload;
-use thane::topics::cluster_log::{ClusterLog, LogHistory, Standing};
+use thane::topics::cluster_log::{ClusterLog, Cover, LogHistory, Standing};
 use thane_wire::{DecodeError, wire};
 
+use crate::client_writes::cover_of;
 use crate::disk::{Content, File, Store as _, Write};
 use crate::disk_error::DiskError;
 use crate::forms::{decode, encode};
@@ -18,7 +20,7 @@ use crate::replaced::{self, StoredLog};
 use crate::sequencer::Sequencer;
 use crate::service::{SETUP, has_members, identity, identity_row, random_disk_id};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
-use crate::types::{DiskId, Entry, LogId, Membership, SnapshotMeta, Vote, leader_id};
+use crate::types::{DiskId, Entry, LogCommand, LogId, Membership, SnapshotMeta, Vote, leader_id};
 
 /// The row with the ID of a disk that was restored from an older copy.
 pub(crate) const REVERTED: &str = "reverted";
@@ -54,8 +56,8 @@ pub(crate) fn open_existing(folder: &Path) -> Result<(File, Content, (DiskId, u3
 ///
 /// If the voter has set its log aside and has no other, that log is recovered.
 ///
-/// Voters that return with their old data stop as soon as they meet a member of the new log. Until
-/// then, two of them can form a quorum and continue the old log.
+/// A voter that returns with its old data sets it aside as soon as it meets a member of the new log,
+/// unless it has writes that this voter lacks. It then keeps them until an operator decides.
 ///
 /// Members that know that this voter had been removed refuse the new log, until it adopts theirs.
 ///
@@ -82,6 +84,8 @@ pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, St
             folder.display()
         ));
     }
+    let cover =
+        cover_of(&content, groups).map_err(|error| format!("the data is damaged: {error}"))?;
     let mut last = Vec::new();
     let mut recoveries = None;
     let mut writes = Vec::new();
@@ -104,7 +108,8 @@ pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, St
     }
     if let Some((mut stored, recoveries)) = stored.zip(recoveries) {
         // The agent must not start under the old ID, in case this directory is a copy.
-        let (log, history) = recovered_log(&mut stored, &content, (own, former_name), recoveries)?;
+        let (log, history) =
+            recovered_log(&mut stored, &content, (own, former_name), recoveries, cover)?;
         let value = wire::encode(&log).into();
         stored.replace(log, history)?;
         file.commit(&[Write::Set {
@@ -122,6 +127,7 @@ fn recovered_log(
     content: &Content,
     (own, former_name): (DiskId, String),
     recoveries: u64,
+    cover: Cover,
 ) -> Result<(ClusterLog, LogHistory), String> {
     let current = stored.row.log.clone();
     let bound = replaced::binding(content).filter(|bound| bound.id != current.id);
@@ -147,6 +153,7 @@ fn recovered_log(
         standing = Standing::Unknown;
     }
     history.add_recovery(source.id, voter.clone(), standing);
+    history.add_cover(source.id, cover);
 
     let tie_break = random_disk_id(&thane::Host::default())? as u32 | 1;
     let mut log = source.recovered(voter, recoveries, tie_break);
@@ -155,6 +162,7 @@ fn recovered_log(
     if has_moved && log.id.origin == current.id.origin {
         // The operator has chosen this log over its successor.
         log.add_replaced(&[current.id]);
+        history.add_adoption(current.id, log.id);
     }
     Ok((log, history))
 }
@@ -165,13 +173,18 @@ fn ends_with_recovery(content: &Content) -> bool {
         .log
         .values()
         .rev()
-        .filter_map(|entry| decode::<Entry>(entry).ok());
+        .filter_map(|entry| decode::<Entry>(entry).ok())
+        .filter(|entry| !is_jump(entry));
     entries.next().is_some_and(|last| {
         matches!(last.payload, EntryPayload::Membership(_))
             && entries
                 .next()
                 .is_none_or(|it| it.log_id.leader_id.term < last.log_id.leader_id.term)
     })
+}
+
+fn is_jump(entry: &Entry) -> bool {
+    matches!(&entry.payload, EntryPayload::Normal(it) if matches!(**it, LogCommand::Jump { .. }))
 }
 
 /// Returns the name under which the Raft log in this data directory lists its own voter. Returns
@@ -335,12 +348,23 @@ fn sole_voter(
         log_id: LogId::new(leader_id(term, own), index),
         payload: EntryPayload::Membership(sole_member(own, name)),
     };
+    let jump = LogCommand::Jump {
+        time: thane::Host::default().unix_ms(),
+        recoveries: term / RECOVERED_TERM_MIN,
+        adoption: 0,
+    };
+    let jump = Entry {
+        log_id: LogId::new(leader_id(term, own), index + 1),
+        payload: EntryPayload::Normal(Arc::new(jump)),
+    };
+    let append = |entry: &Entry| Write::Entry {
+        group,
+        index: entry.log_id.index,
+        entry: encode(entry),
+    };
     let writes = vec![
-        Write::Entry {
-            group,
-            index,
-            entry: encode(&entry),
-        },
+        append(&entry),
+        append(&jump),
         Write::Set {
             group,
             name: VOTE,

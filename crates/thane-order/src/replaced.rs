@@ -21,7 +21,7 @@ pub(crate) const BINDING: &str = "log v1";
 /// Minimum term of a recovered log. A recovery skips this many terms, so that its term is above any
 /// term that a lost voter may have started.
 pub(crate) const RECOVERED_TERM_MIN: u64 = 1 << 20;
-/// The reason with which a voter's groups stop.
+/// Why a voter has given up its log.
 pub(crate) const REPLACED: &str = "this member has moved to another Raft log";
 
 pub(crate) fn binding(content: &Content) -> Option<ClusterLog> {

@@ -94,7 +94,7 @@ impl Upload {
                     *self = Self::default();
                 }
             }
-            LogCommand::Key { .. } | LogCommand::Resize { .. } => {}
+            LogCommand::Key { .. } | LogCommand::Resize { .. } | LogCommand::Jump { .. } => {}
         }
         None
     }

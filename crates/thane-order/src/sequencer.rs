@@ -11,7 +11,7 @@ use bytes::Bytes;
 use thane::CollectExt;
 use thane::topics::Sender;
 use thane::topics::authority::{Batch, Item, KEYS_TOPIC, Origin};
-use thane::topics::limits::NUMBER_MAX;
+use thane::topics::limits::{JUMP_UNIT, NUMBER_MAX};
 use thane_wire::DecodeError;
 use thane_wire::wire::{Form as _, Reader, Unbounded, Wire as _, Writer, wire};
 
@@ -26,6 +26,11 @@ const TOPICS_MAX: usize = 8192;
 /// Maximum revision to which a leader may jump based on its clock. JavaScript loses precision above
 /// twice this value.
 pub(crate) const REVISION_JUMP_MAX: u64 = 1 << 52;
+/// The Unix time in milliseconds from which jumps are counted, the start of 2020.
+const JUMPS_BEGIN: u64 = 1_577_836_800_000;
+/// The time in milliseconds for which a jump adds one [`JUMP_UNIT`]. Numbers then have 15 digits until
+/// 2039, stay exact in JavaScript until 2105, and outrun a million messages a second.
+const JUMP_PERIOD: u64 = 600_000;
 /// Maximum number of topics in one proposal.
 pub(crate) const PROPOSAL_TOPICS_MAX: usize = 8;
 
@@ -68,6 +73,10 @@ pub(crate) struct Sequencer {
     /// Numbers up to this one may have been assigned before a disaster, and are never reused,
     /// because fencing tokens must not decrease.
     reserved: u64,
+    /// The multiple of [`JUMP_UNIT`] above which all topics continue since the last recovery, or 0.
+    jump: u64,
+    /// The number of the last adoption that has caused a jump.
+    last_adoption: u64,
 }
 
 /// The version of the encoding.
@@ -75,6 +84,8 @@ const VERSION: u8 = 1;
 /// The encoding version with reserved numbers. A voter that ignored them would reuse them, so
 /// earlier versions must reject it.
 const VERSION_WITH_RESERVED: u8 = 2;
+/// The same for a jump. The numbers in between are versions of a whole group's state.
+const VERSION_WITH_JUMP: u8 = 7;
 
 impl Sequencer {
     /// Creates an empty state that assigns only numbers above `reserved`.
@@ -100,9 +111,33 @@ impl Sequencer {
     }
 
     pub(crate) fn next_number(&self, topic: u64) -> u64 {
-        self.topics
-            .get(&topic)
-            .map_or(self.reserved + 1, |(next, _)| *next)
+        match self.topics.get(&topic) {
+            Some((next, _)) if topic == KEYS_TOPIC || *next > self.jump => *next,
+            None if topic == KEYS_TOPIC => self.reserved + 1,
+            // Only a topic's very first message directly follows a jump.
+            Some((next, _)) => self.jump + (next % JUMP_UNIT).max(2),
+            None => self.reserved.max(self.jump) + 1,
+        }
+    }
+
+    pub(crate) const fn has_jumped(&self) -> bool {
+        self.jump > 0
+    }
+
+    pub(crate) const fn last_adoption(&self) -> u64 {
+        self.last_adoption
+    }
+
+    /// Moves above every number that a lost log may have assigned. The clock and the number of
+    /// recoveries cover the jumps of other logs with the same origin.
+    fn jump(&mut self, time: u64, recoveries: u64) {
+        let topics = self.topics.iter().filter(|(id, _)| **id != KEYS_TOPIC);
+        let nexts = topics.map(|(_, (next, _))| *next);
+        let highest = nexts.fold(self.reserved.max(self.jump), u64::max);
+        let by_clock = time.saturating_sub(JUMPS_BEGIN) / JUMP_PERIOD;
+        let by_clock = by_clock.saturating_add(recoveries.saturating_mul(2));
+        let by_clock = by_clock.min(REVISION_JUMP_MAX / JUMP_UNIT);
+        self.jump = by_clock.max(highest / JUMP_UNIT + 2) * JUMP_UNIT;
     }
 
     /// The number that follows a topic's last message. Reserved numbers do not count, because a
@@ -131,6 +166,15 @@ impl Sequencer {
         match command {
             LogCommand::Key { seed, made } => {
                 self.keys.push((*seed, *made));
+                return (Vec::new(), Vec::new());
+            }
+            LogCommand::Jump {
+                time,
+                recoveries,
+                adoption,
+            } => {
+                self.jump(*time, *recoveries);
+                self.last_adoption = self.last_adoption.max(*adoption);
                 return (Vec::new(), Vec::new());
             }
             LogCommand::Restore { .. } => return (Vec::new(), Vec::new()),
@@ -209,13 +253,9 @@ impl Sequencer {
             payloads,
         } in &proposal.items
         {
-            let (next, last_entry) = self
-                .topics
-                .entry(*topic)
-                .or_insert((self.reserved + 1, entry));
-            let first = *next;
-            *next += payloads.len() as u64;
-            *last_entry = entry;
+            let first = self.next_number(*topic);
+            let next = first + payloads.len() as u64;
+            self.topics.insert(*topic, (next, entry));
             first_of.entry(*topic).or_insert(first);
             firsts.push(first);
             let batch = batches.entry(*topic).or_insert_with(|| Batch {
@@ -286,16 +326,17 @@ impl Sequencer {
             sessions,
             keys,
             reserved,
+            jump,
+            last_adoption,
         } = self;
         let mut out = Vec::new();
         let mut w = Writer::rpc(&mut out);
-        w.uint(if *reserved == 0 {
-            VERSION
-        } else {
-            VERSION_WITH_RESERVED
-        })
-        .uint(*time)
-        .array(topics.len());
+        let version = match (*jump, *reserved) {
+            (0, 0) => VERSION,
+            (0, _) => VERSION_WITH_RESERVED,
+            _ => VERSION_WITH_JUMP,
+        };
+        w.uint(version).uint(*time).array(topics.len());
         for (topic, (next, entry)) in topics {
             w.uint(*topic).uint(*next).uint(*entry);
         }
@@ -305,8 +346,11 @@ impl Sequencer {
             session.write(&mut w);
         }
         <Unbounded>::write(keys, &mut w);
-        if *reserved > 0 {
+        if version >= VERSION_WITH_RESERVED {
             w.uint(*reserved);
+        }
+        if version >= VERSION_WITH_JUMP {
+            w.uint(*jump).uint(*last_adoption);
         }
         out.into()
     }
@@ -314,7 +358,7 @@ impl Sequencer {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let r = &mut Reader::new(bytes);
         let version = r.u8("version")?;
-        if !(VERSION..=VERSION_WITH_RESERVED).contains(&version) {
+        if ![VERSION, VERSION_WITH_RESERVED, VERSION_WITH_JUMP].contains(&version) {
             return Err(DecodeError::Malformed(
                 "the data was written by a later version of thane",
             ));
@@ -329,6 +373,14 @@ impl Sequencer {
         } else {
             r.u64("taken")?.min(NUMBER_MAX)
         };
+        let (jump, last_adoption) = if version == VERSION_WITH_JUMP {
+            (
+                r.u64("jump")?.clamp(JUMP_UNIT, NUMBER_MAX),
+                r.u64("adoption")?,
+            )
+        } else {
+            (0, 0)
+        };
         let topics = topics.into_iter().collect_map();
         let sessions = sessions.into_iter().collect_map();
         Ok(Self {
@@ -337,6 +389,8 @@ impl Sequencer {
             sessions,
             keys,
             reserved,
+            jump,
+            last_adoption,
         })
     }
 }
@@ -483,6 +537,48 @@ mod tests {
         );
         assert_eq!((sequencer.end(7), sequencer.end(8)), (1003, 1));
         assert_eq!(Sequencer::decode(&sequencer.encode()), Ok(sequencer));
+    }
+
+    const fn jump_at(time: u64, recoveries: u64) -> LogCommand {
+        LogCommand::Jump {
+            time,
+            recoveries,
+            adoption: 0,
+        }
+    }
+
+    #[test]
+    fn after_a_jump_no_topic_repeats_a_number_that_a_lost_log_may_have_used() {
+        let mut sequencer = Sequencer::default();
+        apply(&mut sequencer, 1, 100, vec![proposal("a", 1, &[(7, 2)])]);
+        let older_copy = sequencer.clone();
+        let time = JUMPS_BEGIN + 5 * JUMP_PERIOD;
+        sequencer.apply(0, 2, &jump_at(time, 0));
+        let jump = 5 * JUMP_UNIT;
+        let nexts = [7, 8, KEYS_TOPIC].map(|topic| sequencer.next_number(topic));
+        assert_eq!(nexts, [jump + 3, jump + 1, 1]);
+        assert_eq!(sequencer.end(7), 3, "no reader waits for skipped numbers");
+
+        // A clock that is behind does not matter.
+        apply(&mut sequencer, 3, 100, vec![proposal("a", 2, &[(7, 1)])]);
+        sequencer.apply(0, 4, &jump_at(0, 0));
+        assert_eq!(sequencer.next_number(7), 7 * JUMP_UNIT + 4);
+
+        for later in [jump_at(time + 3 * JUMP_PERIOD, 0), jump_at(time, 2)] {
+            let mut sibling = older_copy.clone();
+            sibling.apply(0, 2, &later);
+            assert!(sibling.next_number(7) > sequencer.next_number(7));
+        }
+    }
+
+    #[test]
+    fn the_first_state_with_a_jump_opens() {
+        const FIRST: &[u8] = b"\x07\x00\x90\x90\x90\x00\xce\x77\x35\x94\x00\x00";
+        let mut sequencer = Sequencer::default();
+        sequencer.apply(0, 1, &jump_at(0, 0));
+        assert_eq!(sequencer.encode(), FIRST);
+        let state = crate::GroupState::decode(FIRST).unwrap();
+        assert_eq!(state.sequencer, sequencer);
     }
 
     #[test]

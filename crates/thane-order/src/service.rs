@@ -12,7 +12,7 @@ use thane::task::boxed;
 use thane::topics::authority::{
     Answer, GROUPS_MAX, LOST_LOG, Question, Reply, Request, VoterStatus,
 };
-use thane::topics::cluster_log::LogCommand;
+use thane::topics::cluster_log::{LogCommand, Release};
 use thane::{CollectExt, Host};
 use thane_wire::wire;
 use tokio::task::JoinSet;
@@ -24,11 +24,12 @@ use crate::last_contact::LastContact;
 use crate::member::{IncomingCall, Member, known_card};
 use crate::network::{VoterNetwork, service};
 use crate::predecessor;
-use crate::raft_group::{RaftGroup, is_voter_elsewhere};
+use crate::raft_group::{RaftGroup, follow_member, is_voter_elsewhere};
 use crate::recovery::reset_incomplete_disk;
-use crate::replaced::{self, REPLACED};
+use crate::replaced::REPLACED;
 use crate::state_machine::SNAPSHOT;
-use crate::types::{ANY_DISK, DiskId, LOG_VERSION, Setup, VoterRequest, VoterResponse};
+use crate::stepping_aside::StoppedVoter;
+use crate::types::{ANY_DISK, DiskId, LOG_VERSION, LogId, Setup, VoterRequest, VoterResponse};
 
 /// The version of the on-disk format.
 pub(crate) const VERSION: u32 = 1;
@@ -40,6 +41,18 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const RPC_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of other members whose settings are checked before a log is started.
 const ASKED_MAX: usize = 64;
+
+/// Why a voter's groups have stopped.
+#[derive(Debug, Clone)]
+pub(crate) enum Stop {
+    Failed(String),
+    /// The member wants to move to another log.
+    Releasing(Release),
+    /// The member is in another log.
+    Replaced,
+    /// This group must remove its entries after this one, and restart.
+    Undo(u32, LogId),
+}
 
 /// An open disk and its contents.
 pub(crate) struct OpenDisk {
@@ -165,36 +178,53 @@ pub(crate) async fn run<M: Member>(
             },
         };
         let groups = open_disk.setup.groups;
-        let problem = run_groups(&member, open_disk).await;
-        let problem = match predecessor::discard_unused_log(&member, folder, groups).await {
-            Ok(true) => continue,
-            Ok(false) if problem == REPLACED => match set_log_aside(&member, folder).await {
-                Ok(()) => continue,
-                Err(error) => error.to_string(),
-            },
-            Ok(false) => problem,
-            Err(error) => error.to_string(),
+        let stop = run_groups(&member, open_disk).await;
+        let voter = StoppedVoter {
+            member: &member,
+            directory: folder,
+            groups,
         };
-        explain_and_wait(&member, folder, groups, &problem).await;
+        let problem = problem_after(stop, &voter).await;
+        if let Some(problem) = problem.unwrap_or_else(|error| Some(error.to_string())) {
+            explain_and_wait(&member, folder, groups, &problem).await;
+        }
     }
 }
 
-async fn set_log_aside<M: Member>(member: &M, folder: &Path) -> Result<(), DiskError> {
-    predecessor::read_when_closed(member, folder).await?;
-    let directory = folder.to_owned();
-    let moved = member
-        .offload(move || replaced::set_aside(&directory))
-        .await;
-    let place = moved.map_err(|error| {
-        DiskError::Io(
-            "cannot set the replaced Raft log aside".to_owned(),
-            error.into(),
-        )
-    })?;
-    tracing::warn!(target: "thane::order", kind = "order_log_set_aside",
-        "{REPLACED}, and has set its own aside in {}; to make it a voter again, run \
-         'thane voters add {}'", place.display(), member.name());
-    Ok(())
+/// Does what a stop calls for. Returns `None` if the voter can start again immediately.
+async fn problem_after<M: Member>(
+    stop: Stop,
+    voter: &StoppedVoter<'_, M>,
+) -> Result<Option<String>, DiskError> {
+    let StoppedVoter {
+        member,
+        directory,
+        groups,
+    } = *voter;
+    Ok(match stop {
+        Stop::Releasing(release) => {
+            voter.release(release).await?;
+            None
+        }
+        Stop::Replaced if voter.follow_member().await? => None,
+        Stop::Replaced => {
+            // This log is not the member's, so it must not hold up the member's next move.
+            member.command_log(LogCommand::VoterHasLog(false)).await;
+            Some(format!(
+                "{REPLACED}, which may lack some of its writes. To return to them, stop this agent, \
+                 and run 'thane voters recover -force'. To give them up, stop it, and move {FILE} \
+                 out of its data directory"
+            ))
+        }
+        Stop::Undo(..) => {
+            predecessor::read_when_closed(member, directory).await?;
+            None
+        }
+        Stop::Failed(problem) => {
+            let is_discarded = predecessor::discard_unused_log(member, directory, groups).await?;
+            (!is_discarded).then_some(problem)
+        }
+    })
 }
 
 /// Opens the disk. A member that is not a voter first waits for a voter's invitation. Returns
@@ -249,8 +279,8 @@ async fn wait_and_open<M: Member>(
     Ok(None)
 }
 
-/// Runs all groups until one fails. Returns the reason.
-pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String {
+/// Runs all groups until one of them must stop.
+pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> Stop {
     let OpenDisk {
         disk,
         content,
@@ -275,7 +305,7 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
         .await
         {
             Ok(raft_group) => raft_groups.push(raft_group),
-            Err(error) => return error.to_string(),
+            Err(error) => return Stop::Failed(error.to_string()),
         }
     }
     // A voter that was killed while bootstrapping may have only some of the groups.
@@ -290,25 +320,28 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
         )));
     }
     drop(content);
-    tasks.spawn(boxed(Arc::clone(&raft_groups[0]).report_log()));
     let mut failures = JoinSet::new();
     failures.spawn(predecessor::discovered(raft_groups.clone()));
-    failures.spawn(Arc::clone(&raft_groups[0]).replaced());
+    failures.spawn(follow_member(raft_groups.clone()));
     for raft_group in &raft_groups {
+        failures.spawn(Arc::clone(raft_group).search_for_writes());
         let raft_group = Arc::clone(raft_group);
         failures.spawn(async move { raft_group.failed().await });
     }
-    let problem = failures
+    let stop = failures
         .join_next()
         .await
         .and_then(Result::ok)
-        .unwrap_or_else(|| "Raft has stopped".to_owned());
+        .unwrap_or_else(|| Stop::Failed("Raft has stopped".to_owned()));
     failures.shutdown().await;
     tasks.shutdown().await;
-    for raft_group in raft_groups {
+    for raft_group in &raft_groups {
         _ = raft_group.raft.shutdown().await;
     }
-    problem
+    if let Stop::Undo(group, entry) = stop {
+        raft_groups[group as usize].undo_after(entry).await;
+    }
+    stop
 }
 
 /// What the members remember of a total order from before the voters lost their disks.

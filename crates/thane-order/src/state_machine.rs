@@ -20,6 +20,7 @@ use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form as _, wire};
 use tokio::time::sleep;
 
+use crate::client_writes::is_write;
 use crate::disk::{Content, Disk, Write};
 use crate::forms::{RaftForm, wrap};
 use crate::group_state::{GroupState, take_commands};
@@ -61,6 +62,11 @@ pub(crate) struct SharedState {
     refused_restore: Mutex<Option<(u64, Why)>>,
     /// Whether this voter is the leader. Only the leader gossips ordered messages.
     pub(crate) leads: AtomicBool,
+    /// Whether a member has reported a write that this voter lacks. A leader then stops replicating,
+    /// because it could overwrite the last copy of that write.
+    pub(crate) lacks_write: AtomicBool,
+    /// The last applied entry with a client's write.
+    pub(crate) last_write: Mutex<Option<LogId>>,
     /// Entries whose messages this member's topics layer may not have persisted yet.
     unpersisted: Mutex<VecDeque<Unpersisted>>,
     /// The last applied entry and membership. The lock is held while the state changes.
@@ -330,6 +336,9 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
             }
             bytes += entry_size(&entry);
             applied.last_log_id = Some(entry.log_id);
+            if is_write(&entry) {
+                *lock(&self.shared.last_write) = Some(entry.log_id);
+            }
             let mut outcome = Vec::new();
             match &entry.payload {
                 EntryPayload::Blank => {}

@@ -12,7 +12,7 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::type_config::alias;
 use thane::consistent::{Command, RestoreStep, SessionId};
 use thane::topics::Sender;
-use thane::topics::authority::{Item, KEYS_TOPIC};
+use thane::topics::authority::{Item, KEYS_TOPIC, WriteMark};
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Last, Unbounded, Wire as _, Writer, wire};
 
@@ -113,6 +113,15 @@ pub(crate) enum LogCommand {
     /// The leader's command that starts an epoch with a new capacity. Voters before [`LOG_VERSION`]
     /// 4 cannot read it.
     Resize { time: u64, own: Bytes, above: u64 },
+    /// Makes the numbers of all topics jump, because a recovery may have lost some. Voters before
+    /// [`LOG_VERSION`] 6 cannot read it.
+    Jump {
+        time: u64,
+        /// A log with more recoveries jumps higher, even at the same time.
+        recoveries: u64,
+        /// The number of the adoption that has called for this jump, or 0.
+        adoption: u64,
+    },
 }
 
 impl fmt::Display for LogCommand {
@@ -150,6 +159,7 @@ impl LogCommand {
             Self::Restore { .. } => RESTORES,
             Self::DecideLarge { .. } => LARGE_TRANSACTIONS,
             Self::Resize { .. } => CAPACITIES,
+            Self::Jump { .. } => JUMPS,
         }
     }
 
@@ -159,7 +169,9 @@ impl LogCommand {
             Self::Order { proposals, .. }
             | Self::Decide { proposals, .. }
             | Self::DecideLarge { proposals, .. } => proposals,
-            Self::Key { .. } | Self::Restore { .. } | Self::Resize { .. } => &[],
+            Self::Key { .. } | Self::Restore { .. } | Self::Resize { .. } | Self::Jump { .. } => {
+                &[]
+            }
         }
     }
 }
@@ -270,6 +282,10 @@ pub(crate) enum VoterRequest {
         /// The sender's last membership entry. A disk that was replaced ends before that.
         membership: Option<LogId>,
     },
+    /// Does the receiver have this write? If not, it waits for it too.
+    HasWrite(WriteMark),
+    /// Does the receiver have this entry?
+    HasEntry(LogId),
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
         vote: Vote,
@@ -336,7 +352,7 @@ impl Setup {
 
 /// The version of the log entries that this release can apply. All voters must know the entries
 /// that are used.
-pub(crate) const LOG_VERSION: u32 = 5;
+pub(crate) const LOG_VERSION: u32 = 6;
 /// The first [`LOG_VERSION`] with [commands](Command) for consistent keys.
 pub(crate) const COMMANDS: u32 = 1;
 /// The first [`LOG_VERSION`] with restores.
@@ -348,6 +364,8 @@ pub(crate) const CAPACITIES: u32 = 4;
 /// The first [`LOG_VERSION`] whose leaders restart all leases in every term. An earlier leader that
 /// is quickly elected again relies on the log to show the renewals that it has missed.
 pub(crate) const UNLOGGED_RENEWALS: u32 = 5;
+/// The first [`LOG_VERSION`] in which the numbers of topics [jump](LogCommand::Jump).
+pub(crate) const JUMPS: u32 = 6;
 
 /// Addresses a voter by its name alone. Other requests name the disk, so that a new disk does not
 /// respond in place of the old one.
@@ -360,7 +378,8 @@ wire! {
         4 Decide { time, above, own: Unbounded, proposals: Unbounded },
         5 Restore { time, step },
         6 DecideLarge { time, proposals: Unbounded },
-        7 Resize { time, above, own }
+        7 Resize { time, above, own },
+        8 Jump { time, recoveries, adoption }
     }
     struct Proposal { sender: Unchecked, number, is_again, items: Unbounded }
     enum VoterRequest {
@@ -379,7 +398,9 @@ wire! {
         12 Retire,
         13 IsSaving,
         14 Synced,
-        15 IsPrefix { log, membership: RaftForm }
+        15 IsPrefix { log, membership: RaftForm },
+        16 HasWrite(write),
+        17 HasEntry(entry: RaftForm)
     }
     enum VoterResponse {
         4 Vote(response: RaftForm),

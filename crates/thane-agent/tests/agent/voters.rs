@@ -508,6 +508,59 @@ fn doctor_reports_a_log_from_before_a_recovery() {
 }
 
 #[test]
+fn a_working_quorum_gives_up_newer_writes_only_by_force() {
+    let folders = Folders::new();
+    let a = folders.start("a", None);
+    let [b, mut c] = ["b", "c"].map(|name| folders.start(name, Some(&a)));
+    let put = |agent, value| {
+        wait_for("a write", || {
+            let (is_done, all) = thane(agent, &["kv", "-consistent", "put", "color", value]);
+            ensure!(is_done, "{all}");
+            Ok(())
+        });
+    };
+    let get = ["kv", "-consistent", "get", "color"];
+    wait_for_status(&a, |status| status["works"] == true);
+    put(&a, "old");
+    // A voter can apply a write before it has synced it, so c may lose the second.
+    put(&a, "old");
+    wait_for_output(&c, &get, "old");
+    c.kill();
+    wait_for_status(&a, |status| state(status, "c") == Some("unreachable"));
+    put(&a, "newer");
+    thane(&a, &["voters", "recover", "-node=c", &folders.of("c")]);
+    let c = folders.start("c", None);
+
+    // Returns the word after this command in the doctor's advice.
+    let advice = |agent: &Agent, command: &str| {
+        wait_for(command, || {
+            try_command(&c, &["join", &a.address("Bind addr")]);
+            let (_, report) = try_command(agent, &["doctor", "-format=json"]);
+            ensure!(report.contains(command), "{report}");
+            let rest = report.split(command).nth(1).unwrap_or_default();
+            Ok(rest
+                .split(['\'', ','])
+                .next()
+                .unwrap_or_default()
+                .to_owned())
+        })
+    };
+    let recovered = advice(&c, "voters adopt -force ");
+    let old = advice(&c, "a has Raft log ");
+    let (_, report) = thane(&c, &["voters", "adopt", &old]);
+    assert!(report.contains("have a quorum"), "{report}");
+    a.wait_for("does not follow c's recovered Raft log");
+    wait_for_output(&b, &get, "newer");
+
+    assert_eq!(advice(&a, "voters adopt -force "), recovered);
+    let (_, report) = thane(&a, &["voters", "adopt", "-force", &recovered]);
+    assert!(report.contains("Voter 'a' has at least"), "{report}");
+    for agent in [&a, &b] {
+        wait_for_output(agent, &get, "old");
+    }
+}
+
+#[test]
 fn a_copy_of_a_running_member_changes_nothing() {
     let folders = Folders::new();
     let a = agent("a", None, &[]);

@@ -87,6 +87,8 @@ wire_form! {
         survey: SurveyGaps,
         /// This agent and the surveyed members, if they have a Raft log from before a recovery.
         obsolete_logs: Names,
+        /// The voters that have recently had to continue without an acknowledged write.
+        lost_writes: Names,
         /// The peers that this agent refuses because of their Raft logs, each with the explanation.
         other_logs: Texts,
         /// The paths of the Raft logs and replicas that this agent has set aside.

@@ -139,6 +139,23 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
              a voter again, then run 'thane voters add'.",
         ));
     }
+    let losers: Vec<_> = own
+        .diagnosis
+        .lost_writes
+        .iter()
+        .map(String::as_str)
+        .collect();
+    if !losers.is_empty() {
+        findings.push(Finding::error(
+            "order-write-lost",
+            losers.join(", "),
+            "continued without a write that the voters had acknowledged, because disks were \
+             reverted to older copies",
+            "Check the consistent keys, locks and totally ordered topics that were written since \
+             those copies were made. Members with a full replica have saved their keys in replaced/ \
+             in their data directories. This finding ends after a day.",
+        ));
+    }
     let unproven: Vec<_> = own.diagnosis.unproven.iter().map(String::as_str).collect();
     if has_voters && !unproven.is_empty() {
         findings.push(Finding::note(

@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 
-use thane_wire::wire;
-use thane_wire::wire::Most;
+use thane_wire::DecodeError;
+use thane_wire::wire::{self, Form as _, Most, Reader, Wire, Writer, wire};
 
-use super::{ClusterLog, LogId};
+use super::choices::Choices;
+use super::{ClusterLog, Cover, LogId};
 
 /// Maximum number of recoveries that a log remembers. They travel in packets, and a member that has
 /// missed more of them decides from the last recovered voter's name.
@@ -118,11 +119,15 @@ pub struct LogHistory {
     recoveries: Vec<Recovery>,
     /// Newest first.
     refused: Vec<RefusedLog>,
+    /// For each recovered log, the entries that its voter had. Recoveries by 0.1.4 have none.
+    covers: Vec<(LogId, Cover)>,
+    pub(crate) choices: Choices,
 }
 
 impl LogHistory {
     /// Records that a voter of the log `from` is being recovered.
     pub fn add_recovery(&mut self, from: LogId, voter: String, standing: Standing) {
+        self.choices.surrendered_to = None;
         if self.recoveries.len() >= RECOVERIES_MAX {
             self.recoveries.remove(0);
         }
@@ -131,6 +136,38 @@ impl LogHistory {
             voter,
             standing,
         });
+    }
+
+    /// Records the entries that the voter of the log `from` had when it was recovered.
+    pub fn add_cover(&mut self, from: LogId, cover: Cover) {
+        if self.covers.len() >= RECOVERIES_MAX {
+            self.covers.remove(0);
+        }
+        self.covers.push((from, cover));
+    }
+
+    /// Returns the entries of another log that this one has taken over, if they were recorded.
+    pub fn cover_of(&self, log: LogId) -> Option<Cover> {
+        let (_, cover) = self.covers.iter().rfind(|(from, _)| *from == log)?;
+        Some(cover.clone())
+    }
+
+    /// Records that an operator has chosen the log `own`, which has this history, over another.
+    pub fn add_adoption(&mut self, adopted: LogId, own: LogId) {
+        self.choices.adopt(adopted, own);
+    }
+
+    /// Whether an operator has chosen the log `own`, which has this history, over another.
+    pub fn has_adopted(&self, adopted: LogId, own: LogId) -> bool {
+        self.choices.adoption_of(adopted, own).is_some()
+    }
+
+    /// Returns the part that fits into a packet. Covers travel only in full state exchanges.
+    pub(crate) fn without_covers(&self) -> Self {
+        Self {
+            covers: Vec::new(),
+            ..self.clone()
+        }
     }
 
     /// Returns the recovery with which this history has left another log.
@@ -154,6 +191,10 @@ impl LogHistory {
         }]);
     }
 
+    pub(crate) fn has_refused(&self, log: LogId) -> bool {
+        self.refused.iter().any(|it| it.id == log)
+    }
+
     /// Whether a log was refused, or was recovered from a log that was. Repeating a mistake does not
     /// make the log any less stale.
     pub(crate) fn refuses(&self, log: &ClusterLog, its_history: &Self) -> bool {
@@ -170,7 +211,11 @@ impl LogHistory {
         if other.recoveries > self.recoveries {
             self.recoveries.clone_from(&other.recoveries);
         }
+        if other.covers.len() > self.covers.len() {
+            self.covers.clone_from(&other.covers);
+        }
         self.add_refusals(&other.refused);
+        self.choices.merge(&other.choices);
     }
 
     /// Every member must keep the same entries, in whichever order they arrive.
@@ -213,6 +258,37 @@ wire! {
     enum Standing { 0 Unknown, 1 Listed(version), 2 Removed }
     struct Recovery { from, voter, standing }
     struct RefusedLog { number, id, birth }
-    struct LogHistory[2..] { recoveries: Most<RECOVERIES_MAX>, refused: Most<REFUSED_MAX> }
     struct HistoryRow { log, history }
+}
+
+/// The number of fields in version 1 of the encoding, and in version 2, which appends the covers and
+/// the choices. The version is the length of the array.
+const FIELDS: [usize; 2] = [2, 4];
+
+impl Wire for LogHistory {
+    fn write(&self, w: &mut Writer<'_>) {
+        let needs_version_2 = wire::is_set(&self.covers) || wire::is_set(&self.choices);
+        w.array(FIELDS[usize::from(needs_version_2)]);
+        Most::<RECOVERIES_MAX>::write(&self.recoveries, w);
+        Most::<REFUSED_MAX>::write(&self.refused, w);
+        if needs_version_2 {
+            Most::<RECOVERIES_MAX>::write(&self.covers, w);
+            self.choices.write(w);
+        }
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
+        let fields = r.array(field)?.filter(|count| *count >= FIELDS[0]);
+        let fields = fields.ok_or(DecodeError::Malformed("a log's history has too few fields"))?;
+        let mut history = Self {
+            recoveries: Most::<RECOVERIES_MAX>::read(r, "recoveries")?,
+            refused: Most::<REFUSED_MAX>::read(r, "refused")?,
+            ..Self::default()
+        };
+        if fields >= FIELDS[1] {
+            history.covers = Most::<RECOVERIES_MAX>::read(r, "covers")?;
+            history.choices = Wire::read(r, "choices")?;
+        }
+        Ok(history)
+    }
 }

@@ -2,7 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use super::{ClusterLog, LogHistory, VoterList};
+use thane_wire::wire;
+
+use super::choices::AdoptionId;
+use super::{ClusterLog, LogHistory, LogId, VoterList};
+
+/// A voter's finding that it has clients' writes which another log lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NewerWrites {
+    pub(crate) than: LogId,
+    /// The number of entries with such writes that the voter has not compacted.
+    pub(crate) count: u64,
+}
+
+wire! {
+    struct NewerWrites { than, count }
+}
 
 /// One of the two members in a [`Meeting`].
 #[derive(Debug, Clone, Default)]
@@ -20,6 +35,9 @@ pub(crate) struct Side {
     pub(crate) lists_quorum: bool,
     /// The rank of the latest restore that this member has seen, or 0.
     pub(crate) restore: u32,
+    /// The last finding of this member's voter. The member that decides starts without one, because
+    /// its voter checks again before every move.
+    pub(crate) newer_writes: Option<NewerWrites>,
 }
 
 impl Side {
@@ -49,7 +67,7 @@ pub(crate) struct Meeting {
     pub(crate) peer: Side,
     /// This member's list of voters, unless that list is left over from another log.
     pub(crate) voter_list: Option<VoterList>,
-    /// Whether this member's voter is known to have no Raft log.
+    /// Whether this member has no voter, or its voter has no Raft log.
     pub(crate) lacks_raft_log: bool,
     /// The voters in this member's settings, sorted by name.
     pub(crate) configured_voters: Vec<String>,
@@ -57,9 +75,8 @@ pub(crate) struct Meeting {
     pub(crate) is_fellow_member: bool,
     /// Whether this member has called the peer because of its seeds or an operator's join.
     pub(crate) is_sought: bool,
-    /// Whether the member lists show two clusters. This is the only evidence about a recovery that
-    /// does not name its voter.
-    pub(crate) are_rivals: bool,
+    /// Whether the running voters of this side are those that have responded with a leader.
+    pub(crate) are_voters_checked: bool,
 }
 
 impl Meeting {
@@ -86,13 +103,61 @@ impl Meeting {
         self.is_invited() && !self.has_quorum()
     }
 
-    /// Whether an operator has adopted or restored this member's log on the other side.
-    pub(super) fn is_adopted(&self) -> bool {
-        self.peer.log.lists(self.own.log.id)
+    /// Whether an operator has adopted or restored this member's log on the other side, and this
+    /// cluster has not declined that.
+    pub(crate) fn is_adopted(&self) -> bool {
+        let is_declined =
+            self.is_recovery() && self.own.history.choices.has_declined(self.adoption());
+        self.peer.log.lists(self.own.log.id) && !is_declined
+    }
+
+    /// Like [`Meeting::is_adopted`], but a restore does not count, because a drill restores too.
+    pub(super) fn is_adopted_by_operator(&self) -> bool {
+        let Self { own, peer, .. } = self;
+        self.is_adopted() && peer.history.has_adopted(own.log.id, peer.log.id)
+    }
+
+    fn adoption(&self) -> AdoptionId {
+        let Self { own, peer, .. } = self;
+        let adoption = peer.history.choices.adoption_of(own.log.id, peer.log.id);
+        adoption.unwrap_or(AdoptionId::of_restore(peer.log.id))
+    }
+
+    /// Returns this log's history after it has refused the peer's. An adoption lapses with that, or
+    /// it would take effect at the next outage, and cost all the writes until then.
+    pub(crate) fn history_with_refusal(&self) -> LogHistory {
+        let mut history = self.own.history.clone();
+        history.add_refusal(&self.peer.log);
+        if self.is_adopted() {
+            history.choices.decline(self.adoption());
+        }
+        history
+    }
+
+    /// Whether this member is one of its log's voters, and has the Raft log.
+    pub(super) fn is_voter(&self) -> bool {
+        self.own.has_voter(&self.own.name) && !self.lacks_raft_log
+    }
+
+    /// Whether this member's voter would keep its log only because the peer has not received the
+    /// record of what the recovery covers. The peer's voters have it, if there is one.
+    pub(crate) fn needs_cover_from_voter(&self) -> bool {
+        let Self { own, peer, .. } = self;
+        let lacks_cover = self.is_recovery() && peer.history.cover_of(own.log.id).is_none();
+        lacks_cover && !self.lacks_raft_log && !peer.has_voter(&peer.name)
+    }
+
+    /// The number of entries with writes that the peer's voter has, and this member's log lacks.
+    pub(crate) fn newer_writes_of_peer(&self) -> u64 {
+        let writes = self
+            .peer
+            .newer_writes
+            .filter(|it| it.than == self.own.log.id);
+        writes.map_or(0, |it| it.count)
     }
 
     /// Whether the peer's log is this member's log after further recoveries.
-    pub(super) fn is_recovery(&self) -> bool {
+    pub(crate) fn is_recovery(&self) -> bool {
         self.own.log.precedes(&self.peer.log)
     }
 
@@ -114,16 +179,24 @@ impl Meeting {
         self.peer.log.recovered_voter == self.own.name
     }
 
-    /// Whether the voter from which the peer's log was recovered still runs on this side.
-    pub(super) fn has_original(&self) -> bool {
-        let is_only_its_name = self.is_recovered_voter() && self.is_returning_empty();
-        self.own.running.contains(&self.peer.log.recovered_voter) && !is_only_its_name
+    /// Returns a voter from which the peer's log was recovered, if it still runs on this side.
+    pub(super) fn running_original(&self) -> Option<&str> {
+        let is_only_its_name = |name: &str| name == self.own.name && self.is_returning_empty();
+        let mut originals = self.recovered_voters();
+        originals.find(|name| self.own.running.contains(*name) && !is_only_its_name(name))
+    }
+
+    /// The voter with whose recovery the peer's log has left this member's, and the last voter that
+    /// was recovered, which may have a new name.
+    fn recovered_voters(&self) -> impl Iterator<Item = &str> {
+        let last = &*self.peer.log.recovered_voter;
+        self.first_recovered_voter().into_iter().chain([last])
     }
 
     /// Whether this member has restarted from an older image without its Raft log, so that it proves
     /// nothing about its voter. A voter that is only being repaired has a quorum around it, or a
     /// namesake on the other side.
-    pub(super) fn is_returning_empty(&self) -> bool {
+    fn is_returning_empty(&self) -> bool {
         let Self { own, peer, .. } = self;
         let others = own.running_voters() - usize::from(own.is_running_voter(&own.name));
         let others_have_quorum = 2 * others > own.voters.len();
@@ -169,11 +242,9 @@ impl Meeting {
     }
 
     /// Returns the meeting as it would have been if only these voters had been listed as alive.
-    pub(crate) fn with_running(mut self, voters: Vec<String>) -> Self {
+    pub(crate) fn with_working(mut self, voters: Vec<String>) -> Self {
         self.own.running = voters.into_iter().collect();
-        // A voter that both sides name is a sign of two clusters only while it runs here.
-        let mut shared = self.own.voters.iter().filter(|it| self.peer.has_voter(it));
-        self.are_rivals &= shared.all(|it| self.own.running.contains(it));
+        self.are_voters_checked = true;
         self
     }
 }

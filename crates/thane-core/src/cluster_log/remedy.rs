@@ -29,26 +29,47 @@ impl Refusal {
                  (or give a sole voter this cluster's -voters), and run 'thane join {own_addr}' on {name}"
             )
         } else if let Some(cause) = self.objection(meeting) {
+            let surrender = if meeting.own.lists_quorum {
+                format!("'thane voters adopt -force {theirs}' here")
+            } else {
+                format!("'thane voters adopt {ours}' on {name}")
+            };
             format!(
                 "This cluster does not follow that recovery, because {cause}. If it was a mistake \
                  or a drill, stop the agents of that log, and move their data directories aside. \
-                 To keep their store and topics instead, run 'thane voters adopt {theirs}' here, \
-                 as the manual's \"A refused recovery\" describes. \
-                 To give up this cluster's consistent keys for that log's instead, run \
-                 'thane voters adopt {ours}' on {name}. If the voters here do not follow then, stop \
-                 them all, and start them one at a time, each with -retry-join={peer_addr}"
+                 To keep this log and admit those agents with their store and topics, run \
+                 'thane voters adopt {theirs}' here, as the manual's \"A refused recovery\" \
+                 describes. To give up this cluster's consistent keys for that log's instead, run \
+                 {surrender}"
             )
-        } else if meeting.is_refused_by_source() && meeting.is_adopted() {
+        } else if meeting.is_adopted() && meeting.peer.log.precedes(&meeting.own.log) {
             format!(
                 "That cluster has adopted this log. Stop the voters here (or give a sole voter \
                  that cluster's -voters), and run 'thane join {peer_addr}' here"
             )
         } else if meeting.is_refused_by_source() {
+            let surrender = if meeting.peer.lists_quorum {
+                format!("'thane voters adopt -force {ours}' on {name}")
+            } else {
+                format!("'thane voters adopt {theirs}' here")
+            };
             format!(
-                "That cluster was working when it met this recovery, and has refused it. If the \
-                 recovery was a mistake or a drill, stop this agent, and move its data directory \
-                 aside. Only if that cluster should give up its consistent keys for the ones \
-                 here, run 'thane voters adopt {theirs}' here"
+                "That cluster was working when it met this recovery, and has refused it. Both \
+                 sides may grant the same locks. If the recovery was a mistake or a drill, stop \
+                 this agent, and move its data directory aside. Only if that cluster should give \
+                 up its consistent keys for the ones here, run {surrender}"
+            )
+        } else if meeting.newer_writes_of_peer() > 0 {
+            format!(
+                "{name} keeps its log, because it has writes that this one lacks. To give them \
+                 up, run 'thane voters adopt {theirs}' here. If its voters are the ones to keep, \
+                 stop this agent, and run 'thane voters adopt {ours}' on {name}"
+            )
+        } else if self == Self::NewerWrites {
+            format!(
+                "This voter keeps its log, because it has writes that the other may lack. If that \
+                 log is a drill, stop its agents. To give up the writes here, run \
+                 'thane voters adopt {ours}' on {name}"
             )
         } else if self == Self::OriginalRuns && meeting.is_recovered_voter() {
             format!(
@@ -79,13 +100,20 @@ impl Refusal {
             Self::RemovedVoter => format!("{voter} was no longer one of its voters"),
             Self::Copy => "it comes from a copy or from a removed voter".into(),
             Self::OriginalRuns if meeting.has_quorum() => {
-                format!("{} still runs here", meeting.peer.log.recovered_voter)
+                format!("{} still runs here", meeting.running_original()?)
             }
-            Self::AllVotersRun => "none of its voters is missing".into(),
-            Self::Rival | Self::Fork => "its own voters have a quorum".into(),
-            Self::OriginalRuns | Self::PeerIsBehind | Self::Separate | Self::AdoptedHere => {
-                return None;
+            Self::NewerWrites if meeting.is_recovery() => {
+                format!(
+                    "{} has writes that the recovered log lacks",
+                    meeting.own.name
+                )
             }
+            Self::HasQuorum | Self::Fork => "its own voters have a quorum".into(),
+            Self::OriginalRuns
+            | Self::NewerWrites
+            | Self::PeerIsBehind
+            | Self::Separate
+            | Self::AdoptedHere => return None,
         };
         Some(cause)
     }

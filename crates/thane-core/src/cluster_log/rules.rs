@@ -16,6 +16,7 @@ pub(crate) enum Verdict {
 pub(crate) enum Succession {
     Recovered,
     Replaced,
+    Surrendered,
     Unused,
 }
 
@@ -36,29 +37,12 @@ pub(crate) enum Refusal {
     RemovedVoter,
     /// The voter that was recovered still runs on this side.
     OriginalRuns,
-    /// No voter is missing on this side.
-    AllVotersRun,
-    /// The recovery does not name its voter, and the member lists show two clusters.
-    Rival,
     /// The peer's log is known to be a copy.
     Copy,
-}
-
-impl Refusal {
-    /// Whether this refusal rests on evidence that a restart or a partition can hide, and would then
-    /// turn into a move. The other refusals need no memory, or mean "not yet".
-    const fn needs_storing(self) -> bool {
-        match self {
-            Self::Fork
-            | Self::RemovedVoter
-            | Self::OriginalRuns
-            | Self::AllVotersRun
-            | Self::Rival => true,
-            Self::Stored | Self::PeerIsBehind | Self::Separate | Self::AdoptedHere | Self::Copy => {
-                false
-            }
-        }
-    }
+    /// This member is no voter, and its voters have a quorum.
+    HasQuorum,
+    /// This member's voter has clients' writes that the peer's log lacks.
+    NewerWrites,
 }
 
 type Rule = fn(&Meeting) -> Option<Verdict>;
@@ -66,6 +50,7 @@ type Rule = fn(&Meeting) -> Option<Verdict>;
 /// The first rule that applies decides. If none does, the logs are [separate](Refusal::Separate).
 pub(super) const RULES: &[Rule] = &[
     same_log,
+    surrendered,
     adopted,
     refused_before,
     restored_without_id,
@@ -76,30 +61,80 @@ pub(super) const RULES: &[Rule] = &[
     // The rest is about recoveries of this member's log.
     adopted_here,
     removed_voter,
-    unknown_to_quorum,
     original_runs,
-    all_voters_run,
-    unnamed_rival,
     known_copy,
+    stays_with_quorum,
     recovered,
 ];
 
 impl Meeting {
     pub(crate) fn verdict(&self) -> Verdict {
-        let verdict = RULES.iter().find_map(|rule| rule(self));
-        verdict.unwrap_or(Verdict::Refuse(Refusal::Separate))
+        match RULES.iter().find_map(|rule| rule(self)) {
+            Some(Verdict::Follow(why)) if self.keeps_writes(why) => {
+                Verdict::Refuse(Refusal::NewerWrites)
+            }
+            verdict => verdict.unwrap_or(Verdict::Refuse(Refusal::Separate)),
+        }
     }
 
-    /// Whether this is a working cluster's refusal of a recovery. Without a quorum, this side may be
-    /// the one that is left over, and must remain able to follow.
+    /// Whatever the rules say, only an operator gives up a client's write. A command on the other
+    /// side does not count against a quorum that works.
+    fn keeps_writes(&self, why: Succession) -> bool {
+        let is_broken = self.are_voters_checked && !self.has_quorum();
+        let is_given_up =
+            why == Succession::Surrendered || self.is_adopted_by_operator() && is_broken;
+        self.own.newer_writes.is_some() && !is_given_up
+    }
+
+    /// Whether this is a working cluster's refusal that a restart or a partition could turn into a
+    /// move. Without a quorum, this side may be the one that is left over, and must remain able to
+    /// follow.
     pub(crate) fn is_lasting_refusal(&self) -> bool {
-        let needs_storing = matches!(self.verdict(), Verdict::Refuse(why) if why.needs_storing());
+        let Verdict::Refuse(refusal) = self.verdict() else {
+            return false;
+        };
+        let needs_storing = match refusal {
+            Refusal::Fork | Refusal::RemovedVoter | Refusal::OriginalRuns => true,
+            Refusal::NewerWrites => self.is_recovery(),
+            Refusal::Copy => self.is_adopted(),
+            // These need no memory, or mean "not yet".
+            Refusal::Stored
+            | Refusal::PeerIsBehind
+            | Refusal::Separate
+            | Refusal::AdoptedHere
+            | Refusal::HasQuorum => false,
+        };
         needs_storing && self.has_quorum()
+    }
+
+    /// Whether this member refuses the peer only for the sake of a quorum that it has yet to check.
+    pub(crate) fn would_follow_without_quorum(&self) -> bool {
+        match self.verdict() {
+            Verdict::Refuse(Refusal::HasQuorum) => true,
+            Verdict::Refuse(Refusal::NewerWrites) => self.is_adopted_by_operator(),
+            _ => false,
+        }
+    }
+
+    /// Whether this member's voter must not start the old log again, because the recovery may be
+    /// real. A drill that has restored a backup, or that was refused, must not stop production.
+    pub(crate) fn suspends_elections(&self) -> bool {
+        let is_drill = self.is_adopted() || self.peer.log.is_copy;
+        let may_be_real = self.is_recovery() && (!is_drill || self.is_adopted_by_operator());
+        may_be_real && self.verdict() == Verdict::Refuse(Refusal::NewerWrites)
     }
 }
 
 fn same_log(meeting: &Meeting) -> Option<Verdict> {
     (meeting.own.log.id == meeting.peer.log.id).then_some(Verdict::Same)
+}
+
+/// An operator has run `thane voters adopt -force` on this side.
+fn surrendered(meeting: &Meeting) -> Option<Verdict> {
+    let Meeting { own, peer, .. } = meeting;
+    let chosen = own.history.choices.surrendered_to?;
+    let applies = peer.log.id == chosen || peer.history.recovery_of(chosen).is_some();
+    applies.then_some(Verdict::Follow(Succession::Surrendered))
 }
 
 /// The other side has restored a backup of this log, or has adopted it. A drill restores backups
@@ -129,7 +164,8 @@ fn restored_without_id(meeting: &Meeting) -> Option<Verdict> {
 /// An operator has returned the cluster to an older copy of its recovered voter. The copy has not
 /// counted the recoveries since, so its log looks no newer than the one that it replaces.
 fn recovered_again_from_older_copy(meeting: &Meeting) -> Option<Verdict> {
-    let applies = meeting.is_fork() && meeting.is_stranded() && !meeting.has_original();
+    let applies =
+        meeting.is_fork() && meeting.is_stranded() && meeting.running_original().is_none();
     applies.then_some(Verdict::Follow(Succession::Replaced))
 }
 
@@ -196,42 +232,10 @@ fn removed_voter(meeting: &Meeting) -> Option<Verdict> {
     was_removed.then_some(Verdict::Refuse(Refusal::RemovedVoter))
 }
 
-/// Earlier releases record neither removals nor what a recovered voter knew. But a quorum takes part
-/// in every addition, so a voter that it does not list has been removed.
-fn unknown_to_quorum(meeting: &Meeting) -> Option<Verdict> {
-    let Meeting { own, peer, .. } = meeting;
-    let recovery = peer.history.recovery_of(own.log.id);
-    let is_recorded = recovery.is_some_and(|it| it.standing != Standing::Unknown);
-    if !meeting.is_recovery() || meeting.is_adopted() || is_recorded {
-        return None;
-    }
-
-    let is_unlisted = !own.has_voter(meeting.first_recovered_voter()?);
-    let applies = is_unlisted && meeting.has_quorum() && !meeting.is_returning_empty();
-    applies.then_some(Verdict::Refuse(Refusal::RemovedVoter))
-}
-
 /// A recovered voter cannot be on both sides, so the other side comes from a copy of its disk.
 fn original_runs(meeting: &Meeting) -> Option<Verdict> {
-    let applies = meeting.is_recovery() && meeting.has_original();
+    let applies = meeting.is_recovery() && meeting.running_original().is_some();
     applies.then_some(Verdict::Refuse(Refusal::OriginalRuns))
-}
-
-/// A log names only its last recovered voter, which may have a new name. But the first recovery
-/// would have taken one of this log's voters, so the other side is a copy if none is missing.
-fn all_voters_run(meeting: &Meeting) -> Option<Verdict> {
-    let Meeting { own, peer, .. } = meeting;
-    let is_named = meeting.is_recovery() && !peer.log.recovered_voter.is_empty();
-    let is_intact = meeting.has_quorum() && own.running_voters() == own.voters.len();
-    let is_expected = meeting.is_adopted() || meeting.is_returning_empty();
-    let applies = is_named && is_intact && !is_expected;
-    applies.then_some(Verdict::Refuse(Refusal::AllVotersRun))
-}
-
-/// Thane 0.1.2 does not record which voter it has recovered, so only the member lists show a copy.
-fn unnamed_rival(meeting: &Meeting) -> Option<Verdict> {
-    let is_unnamed = meeting.is_recovery() && meeting.peer.log.recovered_voter.is_empty();
-    (is_unnamed && meeting.are_rivals).then_some(Verdict::Refuse(Refusal::Rival))
 }
 
 /// A refused log marks itself, which warns members that were away or run Thane 0.1.3. An adoption
@@ -244,8 +248,15 @@ fn known_copy(meeting: &Meeting) -> Option<Verdict> {
     applies.then_some(Verdict::Refuse(Refusal::Copy))
 }
 
-/// An operator has recovered a voter that is missing here. Even a quorum gives way, because old
-/// voters that return together would otherwise grant locks alongside their successor.
+/// Only the voters can tell what a move would lose. If they step aside, the quorum is gone.
+fn stays_with_quorum(meeting: &Meeting) -> Option<Verdict> {
+    let applies = meeting.is_recovery() && !meeting.is_voter() && meeting.has_quorum();
+    applies.then_some(Verdict::Refuse(Refusal::HasQuorum))
+}
+
+/// An operator has recovered a voter that is missing here. Even a quorum gives way if it loses no
+/// write, because old voters that return together would otherwise grant locks alongside their
+/// successor.
 fn recovered(meeting: &Meeting) -> Option<Verdict> {
     let applies = meeting.is_recovery();
     applies.then_some(Verdict::Follow(Succession::Recovered))

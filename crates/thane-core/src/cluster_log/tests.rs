@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::history::{RECOVERIES_MAX, REFUSED_MAX};
-use super::meeting::{Meeting, Side};
+use super::meeting::{Meeting, NewerWrites, Side};
 use super::rules::{RULES, Refusal, Succession, Verdict};
 use super::*;
 use crate::util::rng::Rng;
@@ -14,7 +14,7 @@ use crate::util::rng::Rng;
 const NAMES: [&str; 6] = ["a", "b", "c", "m", "n", "o"];
 const SEEDS: usize = 3;
 const PRODUCTION: usize = 0;
-const HISTORIES: u64 = 16;
+const HISTORIES: u64 = 64;
 /// A bug must show within this many histories.
 const HISTORIES_PER_BUG: u64 = 300;
 
@@ -25,6 +25,8 @@ enum Bug {
     FollowsStrangers,
     ForgetsRefusals,
     ForgetsRemovals,
+    IgnoresWrites,
+    KeepsAdoptions,
 }
 
 /// The release that runs a recovery, which decides what the new log says about it.
@@ -43,19 +45,47 @@ struct Host {
     list: VoterList,
     /// The rank of the latest restore.
     restore: u32,
+    /// The index of the last write in its Raft log.
+    writes: u64,
     is_down: bool,
+    /// Whether its voter has had no leader since its start.
+    is_fresh: bool,
+    /// Whether its voter waits for an operator.
+    abstains: bool,
     side: bool,
     /// The realms whose data this host has.
     data: BTreeSet<usize>,
 }
 
+const fn entry(index: u64) -> EntryId {
+    EntryId {
+        term: 1,
+        leader: 1,
+        index,
+    }
+}
+
 impl Host {
+    fn is_voter(&self) -> bool {
+        self.list.voters.contains(&self.name)
+    }
+
+    fn adopt(&mut self, log: LogId) {
+        self.log.add_replaced(&[log]);
+        self.history.add_adoption(log, self.log.id);
+    }
+
     fn recover(&mut self, name: &str, release: Release, tie_break: u32) {
         let mut voter = std::mem::replace(&mut self.name, name.into());
         let mut tie_break = tie_break | 1;
         let standing = self.list.standing_of(&voter);
         self.history
             .add_recovery(self.log.id, voter.clone(), standing);
+        let groups = vec![GroupCover {
+            committed: entry(self.writes),
+            last_write: entry(self.writes),
+        }];
+        self.history.add_cover(self.log.id, Cover { groups });
         if release != Release::Current {
             self.history = LogHistory::default();
         }
@@ -84,6 +114,8 @@ struct History {
     /// Every log that production has had, and so may have a backup of.
     logs: Vec<ClusterLog>,
     births: u32,
+    /// The index of production's last write.
+    writes: u64,
     /// The positions of the rules that have decided a meeting.
     decisive: BTreeSet<usize>,
 }
@@ -97,6 +129,7 @@ impl History {
             chosen: 0,
             logs: Vec::new(),
             births: 0,
+            writes: 1,
             decisive: BTreeSet::new(),
         };
         history.hosts = history.restored_cluster(PRODUCTION);
@@ -130,6 +163,7 @@ impl History {
             log: log.clone(),
             list: list.clone(),
             restore: self.births,
+            writes: self.writes,
             data: [realm].into(),
             ..Host::default()
         };
@@ -152,6 +186,7 @@ impl History {
                 .collect(),
             lists_quorum: false,
             restore: host.restore,
+            newer_writes: None,
         };
         side.lists_quorum = 2 * side.running_voters() > side.voters.len();
         side
@@ -166,7 +201,7 @@ impl History {
             voter_list: (self.bug != Bug::ForgetsRemovals).then(|| list.clone()),
             configured_voters: self.hosts[configured_like].list.voters.clone(),
             is_sought: is_sought || self.bug == Bug::FollowsStrangers,
-            are_rivals: own.lists_quorum && !own.voters.iter().any(|name| peer.has_voter(name)),
+            lacks_raft_log: !self.hosts[at].is_voter(),
             own,
             peer,
             ..Meeting::default()
@@ -175,16 +210,22 @@ impl History {
 
     /// Returns whether a host has the peer's log after it has decided, as the node does.
     fn decide(&mut self, at: usize, peer: usize, is_sought: bool) -> bool {
-        let meeting = self.meeting(at, peer, is_sought);
+        let mut meeting = self.meeting(at, peer, is_sought);
         self.decisive
             .extend(RULES.iter().position(|rule| rule(&meeting).is_some()));
+        if matches!(meeting.verdict(), Verdict::Follow(_)) && self.bug != Bug::IgnoresWrites {
+            meeting.own.newer_writes = self.newer_writes(at, &meeting.peer);
+        }
+        self.hosts[at].abstains |= self.hosts[at].is_fresh && meeting.suspends_elections();
+        let checked = meeting.clone().with_working(self.working_voters(&meeting));
+        let is_stored = meeting.is_lasting_refusal() && checked.is_lasting_refusal();
         let is_newer = meeting.peer.log.id > meeting.own.log.id && meeting.is_stranded();
         let verdict = match self.bug {
             Bug::NewerRestoreWins if is_newer => Verdict::Follow(Succession::Replaced),
+            _ if meeting.would_follow_without_quorum() => checked.verdict(),
             _ => meeting.verdict(),
         };
 
-        let is_stored = meeting.is_lasting_refusal() && self.is_confirmed(meeting.clone());
         let peer = self.hosts[peer].clone();
         let host = &mut self.hosts[at];
         match verdict {
@@ -200,10 +241,15 @@ impl History {
                 host.history = peer.history;
                 host.list = peer.list;
                 host.restore = peer.restore;
+                host.writes = peer.writes;
+                host.abstains = false;
             }
             Verdict::Refuse(refusal) => {
                 if is_stored && self.bug != Bug::ForgetsRefusals {
                     host.history.add_refusal(&peer.log);
+                    if self.bug != Bug::KeepsAdoptions {
+                        host.history = meeting.history_with_refusal();
+                    }
                 }
                 host.log.is_copy |=
                     refusal == Refusal::PeerIsBehind && meeting.is_refused_by_source();
@@ -213,14 +259,24 @@ impl History {
         true
     }
 
-    /// A voter counts only if it runs, and agrees on the voters.
-    fn is_confirmed(&self, meeting: Meeting) -> bool {
-        let own = &meeting.own;
-        let agrees = |it: &&Host| it.log.id == own.log.id && it.list.voters == own.voters;
-        let names = self.hosts.iter().filter(agrees).map(|it| it.name.clone());
+    /// Returns the response of a host's voter to a move.
+    fn newer_writes(&self, at: usize, peer: &Side) -> Option<NewerWrites> {
+        let host = &self.hosts[at];
+        let cover = peer.history.cover_of(host.log.id).unwrap_or_default();
+        let has_newer = host.writes > 0 && !cover.includes(0, entry(host.writes));
+        (has_newer && host.is_voter()).then_some(NewerWrites {
+            than: peer.log.id,
+            count: 1,
+        })
+    }
+
+    /// A voter counts only if it runs, takes part in elections, and agrees on the voters.
+    fn working_voters(&self, Meeting { own, .. }: &Meeting) -> Vec<String> {
+        let works =
+            |it: &&Host| it.log.id == own.log.id && it.list.voters == own.voters && !it.abstains;
+        let names = self.hosts.iter().filter(works).map(|it| it.name.clone());
         let voters = names.filter(|name| own.has_voter(name) && own.running.contains(name));
-        let voters = voters.collect();
-        meeting.with_running(voters).is_lasting_refusal()
+        voters.collect()
     }
 
     fn dial(&mut self, from: usize, to: usize) {
@@ -247,13 +303,29 @@ impl History {
         for at in 0..NAMES.len() {
             let id = self.hosts[at].log.id;
             if id.origin != self.hosts[chosen].log.id.origin {
-                self.hosts[chosen].log.add_replaced(&[id]);
+                self.hosts[chosen].adopt(id);
             }
             self.decide(at, chosen, true);
             self.decide(chosen, at, false);
         }
         for at in 0..NAMES.len() {
             self.decide(at, chosen, true);
+        }
+    }
+
+    /// Returns the positions of production's voters.
+    fn voters(&self) -> Vec<usize> {
+        let voters = &self.hosts[self.chosen].list.voters;
+        let is_voter = |at: &usize| voters.contains(&self.hosts[*at].name);
+        (0..NAMES.len()).filter(is_voter).collect()
+    }
+
+    /// Gathers production, and has it acknowledge a write.
+    fn write(&mut self) {
+        self.gather();
+        self.writes += 1;
+        for host in &mut self.hosts[..NAMES.len()] {
+            host.writes = self.writes;
         }
     }
 
@@ -289,7 +361,7 @@ impl History {
         self.hosts.retain(|it| it.log.id != host.log.id);
         let at = self.hosts.len();
         self.hosts.push(host);
-        self.dial(at, self.chosen);
+        self.dial(at, self.voters()[0]);
         self.gather();
     }
 
@@ -349,7 +421,8 @@ impl History {
         let mut copy = self.copy_voter();
         copy.recover("copy", Release::Current, self.rng.u32());
         copy.data = [PRODUCTION].into();
-        self.hosts[self.chosen].log.add_replaced(&[copy.log.id]);
+        self.hosts[self.chosen].adopt(copy.log.id);
+        self.gather();
         self.start_nearby(copy);
 
         let mut meeting = self.meeting(self.hosts.len() - 1, self.chosen, true);
@@ -380,6 +453,114 @@ impl History {
         self.start_nearby(stale);
     }
 
+    /// Starts a recovered copy of a voter that has missed a write. Returns its position, and the original's.
+    fn start_stale_copy(&mut self) -> (usize, usize) {
+        self.change_voters_to_seeds();
+        let mut copy = self.copy_voter();
+        let original = NAMES.iter().position(|name| *name == copy.name).unwrap();
+        self.write();
+        copy.recover(NAMES[original], Release::Current, self.rng.u32());
+        self.hosts.push(copy);
+        (self.hosts.len() - 1, original)
+    }
+
+    fn change_voters_to_seeds(&mut self) {
+        self.gather();
+        self.change_voters(|voters| voters.extend(NAMES[..SEEDS].iter().map(ToString::to_string)));
+    }
+
+    /// Lets each voter that runs meet a host, which is the voter's seed.
+    fn meet_voters(&mut self, host: usize) {
+        for voter in self.voters() {
+            if !self.hosts[voter].is_down {
+                self.decide(voter, host, true);
+            }
+        }
+    }
+
+    /// Recovers a voter that is only cut off, and perhaps adopts production there. Once the others have
+    /// met it, they restart one by one, and then all at once.
+    fn restart_next_to_mistake(&mut self) {
+        let (stale, original) = self.start_stale_copy();
+        if self.rng.unit() < 0.5 {
+            let production = self.hosts[self.chosen].log.id;
+            self.hosts[stale].adopt(production);
+        }
+        self.hosts[original].is_down = true;
+        self.meet_voters(stale);
+        self.gather();
+        for voter in self.voters() {
+            self.hosts[original].is_down = true;
+            self.hosts[voter].is_down = true;
+            self.meet_voters(stale);
+            self.hosts[voter].is_down = false;
+        }
+        self.restart_voters(stale, original);
+        let abstains = self.hosts.iter().any(|it| it.abstains);
+        assert!(
+            !abstains || self.bug != Bug::None,
+            "a refused log stops no voter"
+        );
+    }
+
+    /// Starts production's voters one after the other, except for the original of a host that they meet.
+    fn restart_voters(&mut self, host: usize, original: usize) {
+        let voters = self.voters();
+        for voter in &voters {
+            self.hosts[*voter].is_down = true;
+        }
+        for voter in voters.iter().filter(|it| **it != original) {
+            self.hosts[*voter].is_down = false;
+            self.hosts[*voter].is_fresh = true;
+            self.meet_voters(host);
+        }
+        for voter in voters {
+            self.hosts[voter].is_fresh = false;
+        }
+    }
+
+    /// Production restarts while a drill runs, which has recovered a copy, and may have restored a backup.
+    fn restart_during_drill(&mut self) {
+        let (drill, original) = self.start_stale_copy();
+        let has_restored = self.rng.unit() < 0.5;
+        if has_restored {
+            let production = self.hosts[self.chosen].log.id;
+            self.hosts[drill].log.add_replaced(&[production]);
+        }
+        self.restart_voters(drill, original);
+        let abstains = self.hosts.iter().any(|it| it.abstains);
+        assert!(abstains != has_restored || self.bug != Bug::None);
+
+        self.hosts.pop();
+        for host in &mut self.hosts {
+            host.abstains = false;
+        }
+    }
+
+    /// Recovers a voter that has missed a write, and has the operator give that write up on either side.
+    fn give_up_write(&mut self) {
+        let (stale, original) = self.start_stale_copy();
+        let old = self.hosts[self.chosen].log.id;
+        if self.rng.unit() < 0.5 {
+            self.restart_voters(stale, original);
+            self.hosts[stale].adopt(old);
+        } else {
+            for host in &mut self.hosts[..NAMES.len()] {
+                host.is_down = host.name == NAMES[original];
+            }
+            self.meet_voters(stale);
+            let recovered = self.hosts[stale].log.id;
+            for host in &mut self.hosts[..NAMES.len()] {
+                host.history.choices.surrendered_to = Some(recovered);
+            }
+        }
+        self.hosts[original] = self.hosts.pop().unwrap();
+        self.hosts[original].data = [PRODUCTION].into();
+        self.writes -= 1;
+        self.choose(original);
+        self.gather();
+    }
+
     /// Starts a member that was configured as its own voter, and has since been corrected.
     fn correct_settings(&mut self) {
         self.gather();
@@ -404,7 +585,7 @@ impl History {
             Release::WithoutVoterName,
         ];
         let release = releases[self.rng.below(releases.len())];
-        match self.rng.below(24) {
+        match self.rng.below(28) {
             0 | 1 => self.recover(member),
             2 => self.rebuild(),
             3 => {
@@ -419,7 +600,11 @@ impl History {
             8 => self.recover_removed_voter(release),
             9 => self.correct_settings(),
             10 => self.adopt_copy(),
-            11..=15 => self.hosts[at].side ^= true,
+            11 => self.write(),
+            12 => self.restart_next_to_mistake(),
+            13 => self.restart_during_drill(),
+            14 => self.give_up_write(),
+            15..=19 => self.hosts[at].side ^= true,
             _ => self.hosts[at].is_down ^= true,
         }
         for _ in 0..20 {
@@ -428,11 +613,16 @@ impl History {
         }
     }
 
-    /// Returns whether production has kept only its own data, and has all its members in the end.
+    /// Returns whether production has kept its writes and only its own data, and has all its members
+    /// in the end.
     fn stays_whole(&mut self) -> bool {
         for _ in 0..40 {
             self.step();
-            if self.hosts[..NAMES.len()].iter().any(|it| it.data.len() > 1) {
+            let is_harmed = |it: &Host| {
+                let is_current = it.log.id == self.hosts[self.chosen].log.id;
+                it.data.len() > 1 || is_current && it.is_voter() && it.writes != self.writes
+            };
+            if self.hosts[..NAMES.len()].iter().any(is_harmed) {
                 return false;
             }
         }
@@ -466,6 +656,8 @@ fn the_histories_catch_planted_bugs() {
         Bug::FollowsStrangers,
         Bug::ForgetsRefusals,
         Bug::ForgetsRemovals,
+        Bug::IgnoresWrites,
+        Bug::KeepsAdoptions,
     ] {
         let is_caught = (0..HISTORIES_PER_BUG).any(|seed| !History::new(seed, bug).stays_whole());
         assert!(is_caught, "{bug:?}");
@@ -485,7 +677,7 @@ fn meeting_with_copy() -> Meeting {
 fn a_refusal_lasts_only_if_the_original_and_a_quorum_respond() {
     for (responded, is_lasting) in [("abc", true), ("ac", true), ("ab", false), ("c", false)] {
         let voters = responded.chars().map(String::from).collect();
-        let meeting = meeting_with_copy().with_running(voters);
+        let meeting = meeting_with_copy().with_working(voters);
         assert_eq!(meeting.is_lasting_refusal(), is_lasting, "{responded}");
     }
 }
@@ -501,7 +693,7 @@ fn a_voter_without_its_raft_log_follows_its_own_recovery_unless_it_is_being_repa
         ("a namesake", true, "c", "c", refuses),
     ] {
         let running = running.chars().map(String::from).collect();
-        let mut meeting = meeting_with_copy().with_running(running);
+        let mut meeting = meeting_with_copy().with_working(running);
         meeting.own.name = "c".into();
         meeting.peer.name = peer.into();
         meeting.lacks_raft_log = lacks_raft_log;
@@ -514,11 +706,11 @@ fn an_adopted_recovery_does_not_win_by_losing_its_tie_break() {
     let mut meeting = meeting_with_copy();
     meeting.own.log.add_replaced(&[meeting.peer.log.id]);
     meeting.peer.log = meeting.own.log.clone().recovered(String::new(), 1, 0);
-    meeting.are_rivals = false;
     assert_eq!(meeting.verdict(), Verdict::Refuse(Refusal::AdoptedHere));
 
     // Voters that have lost their disks and start over count as a real recovery.
     meeting.peer.log.birth += 1;
+    meeting.peer.history = LogHistory::default();
     assert_eq!(meeting.verdict(), Verdict::Follow(Succession::Recovered));
 }
 
@@ -570,5 +762,24 @@ fn the_first_history_row_opens_only_for_its_own_log() {
 
     let row: HistoryRow = wire::decode(&Bytes::from_static(FIRST)).unwrap();
     assert_eq!(row.clone().into_history_of(recovered_log(43).id), None);
+    assert_eq!(row.into_history_of(log), Some(history));
+}
+
+#[test]
+fn the_first_history_row_with_covers_and_choices_opens() {
+    const FIRST: &[u8] =
+        b"\x93\x00\x01\x2a\x94\x90\x90\x91\x93\x00\x00\x00\x91\x96\x01\x01\x04\x01\x01\x05\
+        \x93\x91\x92\x93\x00\x00\x00\x92\x01\x2a\x90\xc0";
+    let log = recovered_log(42).id;
+    let mut history = LogHistory::default();
+    let groups = vec![GroupCover {
+        committed: entry(4),
+        last_write: entry(5),
+    }];
+    history.add_cover(LogId::default(), Cover { groups });
+    history.add_adoption(LogId::default(), log);
+    assert_eq!(wire::encode(&HistoryRow::new(log, history.clone())), FIRST);
+
+    let row: HistoryRow = wire::decode(&Bytes::from_static(FIRST)).unwrap();
     assert_eq!(row.into_history_of(log), Some(history));
 }

@@ -11,7 +11,8 @@ use super::Context;
 use super::packets::Receiver;
 use super::tunnels::is_probe;
 use crate::api::output::StreamId;
-use crate::cluster_log::meeting::Meeting;
+use crate::cluster_log::meeting::{Meeting, NewerWrites};
+use crate::cluster_log::rules::Succession;
 use crate::cluster_log::{ClusterLog, LogHistory, LogId, LogRefusal, VoterCheck};
 use crate::membership::capabilities::Capabilities;
 use crate::util::encoded;
@@ -28,7 +29,7 @@ pub(crate) struct LogState {
     pub(crate) history: LogHistory,
     /// The framed [`LogMessage::Stamp`] of `own`.
     stamp: Vec<u8>,
-    /// Whether `own`, `history` or `new_checks` has changed since the layers were last notified.
+    /// Whether the layers have yet to learn of a change that they store, or that concerns the driver.
     pub(crate) has_changed: bool,
     /// Whether this node has just arrived in a cluster that lists its name at another address. It
     /// may be a copy of that member, so it exchanges no data until the name is its own.
@@ -36,17 +37,31 @@ pub(crate) struct LogState {
     /// The conversations that connect once the name is this node's.
     pub(super) deferred: Vec<StreamId>,
     pub(crate) expected_voters: Vec<String>,
-    /// Whether this member's voter has reported that it has no Raft log.
-    pub(crate) lacks_raft_log: bool,
+    /// Whether this member's voter has a Raft log. `None` until a voter has started.
+    pub(crate) voter_has_log: Option<bool>,
+    /// The move that waits for the voter's response.
+    pub(crate) pending_move: Option<PendingMove>,
+    /// Why the voter has last kept its log.
+    pub(crate) newer_writes: Option<NewerWrites>,
+    /// See [`LogView::awaited`](crate::cluster_log::LogView::awaited).
+    pub(crate) awaited: Option<LogId>,
     /// The addresses of the application's last join, or of the last join through the seeds.
     pub(crate) invited: BTreeSet<SocketAddr>,
     /// The peers with other logs, each with the time of the last attempt to resolve that.
     pub(crate) refusals: BTreeMap<SocketAddr, (Time, LogRefusal)>,
     pub(crate) next_meeting: Time,
-    /// The refusals that are stored if the voters respond, each with the peer's address.
+    /// The refusals that depend on the voters' responses, each with the peer's address.
     pub(crate) unconfirmed: BTreeMap<LogId, (SocketAddr, Meeting)>,
     /// The checks of these refusals that the driver has not received yet.
     pub(crate) new_checks: Vec<VoterCheck>,
+}
+
+#[derive(Debug)]
+pub(crate) struct PendingMove {
+    pub(crate) meeting: Meeting,
+    pub(crate) why: Succession,
+    /// The peer's address.
+    pub(crate) addr: SocketAddr,
 }
 
 /// A member's name, address and log.
@@ -95,6 +110,9 @@ impl LogState {
         if self.own.as_ref().map(|it| it.id) != log.as_ref().map(|it| it.id) {
             self.history = LogHistory::default();
             self.unconfirmed.clear();
+            self.pending_move = None;
+            self.newer_writes = None;
+            self.awaited = None;
         }
         self.stamp = log
             .as_ref()
@@ -132,7 +150,7 @@ impl Context {
     pub(crate) fn full_log_message(&self) -> Option<LogMessage> {
         Some(LogMessage::Full(
             self.introduction()?,
-            self.log.history.clone(),
+            self.log.history.without_covers(),
         ))
     }
 

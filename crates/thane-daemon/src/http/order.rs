@@ -4,10 +4,11 @@ use axum::extract::Path;
 use thane::topics::authority::Change;
 use thane_api::documents::order::{MissingVoter, OrderDocument};
 use thane_api::quorum::Outlook;
-use thane_http::openapi::schema::named;
-use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, OrderStatus};
+use thane_http::openapi::schema::{boolean, named};
+use thane_wire::rpc::{AdoptLog, Explain, ListSessions, OrderStatus};
 
 use super::openapi::optional_feature;
+use super::request::Request;
 use super::response::{Reply, document, done};
 use super::routes::{Route, Routes};
 use crate::operations::Caller;
@@ -44,7 +45,12 @@ pub(super) fn routes(api: &mut Routes) {
         "Admit the members of another Raft log",
         adopt,
     )
-    .rpc("change-order")
+    .rpc("adopt-log")
+    .query(
+        "force",
+        boolean(),
+        "Give up this cluster's log for that recovered log instead, with all writes that it lacks.",
+    )
     .with(changes_voters);
 }
 
@@ -77,12 +83,9 @@ async fn add(caller: Caller, Path(member): Path<String>) -> Reply {
     change(caller, Change::Add(member)).await
 }
 
-async fn adopt(mut caller: Caller, Path(log): Path<String>) -> Reply {
+async fn adopt(mut caller: Caller, Path(log): Path<String>, request: Request) -> Reply {
     caller
-        .call(ChangeOrder {
-            change: "adopt".to_owned(),
-            member: log,
-        })
+        .call(AdoptLog::new(&log, request.flag("force")?))
         .await?;
     done()
 }

@@ -1,15 +1,15 @@
 //! The voters: their state, and changes to them.
 
+mod adoption;
 mod status;
 
 use std::time::Duration;
 
 use thane::access::{Kind, Level};
 use thane::topics::authority::{Answer, Card, Change, Question};
-use thane::topics::cluster_log::LogId;
 use thane::{CollectExt, Error, ErrorCode, ErrorKind, Node};
 use thane_api::quorum::is_unreached_leader;
-use thane_wire::rpc::{ChangeOrder, OrderStatus, OrderVoter, VoterState};
+use thane_wire::rpc::{AdoptLog, ChangeOrder, OrderStatus, OrderVoter, VoterState};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -103,7 +103,7 @@ impl Operation for ChangeOrder {
             "add" => Change::Add(self.member),
             "remove" => Change::Remove(self.member),
             "lead" => Change::Lead(self.member),
-            "adopt" => return adopt(cx.node(), self.member.parse()?).await,
+            "adopt" => return AdoptLog::new(&self.member, false).run(cx).await.map(drop),
             "resize" => {
                 let invalid =
                     |_| Error::invalid(format!("{:?} is not a number of bytes", self.member));
@@ -117,17 +117,6 @@ impl Operation for ChangeOrder {
         };
         ChangeVoters(change).run(cx).await
     }
-}
-
-/// Requires a quorum, so that a command on the wrong side of a refusal changes nothing.
-async fn adopt(node: &Node, id: LogId) -> Result<(), Error> {
-    if node.cluster_log().await.is_some_and(|own| own.id == id) {
-        return Err(Error::invalid(format!(
-            "{id} is this cluster's own log; run the command in the cluster that should remain"
-        )));
-    }
-    node.ask_authority(0, &Question::Ends(Vec::new())).await?;
-    node.adopt_logs(&[id]).await
 }
 
 /// The leader cannot distinguish an unresponsive member from a name that does not exist.

@@ -19,6 +19,7 @@ use crate::driver::events::Marks;
 use crate::node::{Inner, Node};
 use crate::sync::{read_lock, write_lock};
 use crate::task::boxed;
+use crate::topics::authority::last_write::LastWrites;
 use crate::topics::authority::service;
 
 /// Longer than any of the view's timeouts, because the view cancels its own calls.
@@ -40,6 +41,7 @@ pub(super) struct Replicas {
 }
 
 pub(crate) fn register(registry: &mut Registry) {
+    registry.state(LastWrites::default());
     registry.state(Replicas {
         started: Instant::now(),
         view: OnceLock::new(),
@@ -214,6 +216,7 @@ impl Node {
         self.feature::<Replicas>().view.get_or_init(|| {
             let view = View::partial(self.name(), self.feature::<Replicas>().started);
             view.follower().displaced = self.feature::<Replicas>().displaced.clone();
+            view.follower().last_write = self.last_write(0);
             let replica = view.clone();
             self.track_highest_revision(move || replica.highest_revision());
             let link = NodeLink(Arc::downgrade(&self.inner), self.inner.hub.marks());

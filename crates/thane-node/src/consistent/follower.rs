@@ -45,7 +45,10 @@ use super::replica::WeakReplica;
 use crate::Backoff;
 use crate::calls::CallError;
 use crate::driver::events::Marks;
-use crate::topics::authority::{Answer, Assurance, Decided, Hints, KEYS_TOPIC, Question};
+use crate::topics::authority::last_write::LastWrite;
+use crate::topics::authority::{
+    Answer, Assurance, Decided, Hints, KEYS_TOPIC, Question, WriteMark,
+};
 
 /// Maximum time that a voter holds a poll. The empty response renews the replica's freshness.
 const POLL_WAIT: Duration = Duration::from_millis(1500);
@@ -134,6 +137,8 @@ struct Poll {
 struct Confirmation {
     ticket: u64,
     sent: Instant,
+    /// The write that the request has reported.
+    reported: Option<WriteMark>,
     /// See [`Poll::extension`].
     extension: Duration,
 }
@@ -184,6 +189,7 @@ pub(super) struct Follower {
     /// replica is behind it.
     wanted_revision: u64,
     highest_revision: u64,
+    pub(super) last_write: LastWrite,
     /// The time since which the replica has been behind `wanted_revision` without making progress.
     stuck_since: Option<Instant>,
     abandoned_revision: u64,
@@ -239,6 +245,7 @@ impl Follower {
             is_diverged: false,
             wanted_revision: 0,
             highest_revision: 0,
+            last_write: LastWrite::default(),
             stuck_since: None,
             abandoned_revision: 0,
             confirming: None,
@@ -534,6 +541,10 @@ impl Follower {
                 return self.load_all();
             }
             (Lane::Confirm, Ok((Answer::Ends(ends), assurance))) if !ends.is_empty() => {
+                if let Some(mark) = WriteMark::after::<(Answer, Assurance)>(&response) {
+                    let reported = self.confirming.and_then(|it| it.reported);
+                    self.last_write.learn(reported, mark);
+                }
                 return self.confirm(ends[0].saturating_sub(1), assurance, now);
             }
             (Lane::Poll, Ok((Answer::Commands(commands), assurance))) => {
@@ -642,6 +653,7 @@ impl Follower {
         Hints {
             replica,
             highest_revision: self.highest_revision,
+            last_write: self.last_write.get(),
             applies_large: true,
             applies_capacity: true,
             can_share: self.can_share(),
@@ -804,6 +816,7 @@ impl Follower {
         self.confirming = Some(Confirmation {
             ticket: self.issued,
             sent: now,
+            reported: self.last_write.get(),
             extension: Duration::ZERO,
         });
         self.confirmation_request()

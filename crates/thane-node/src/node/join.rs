@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_core::cluster_log::LogId;
 use thane_core::{CommandError, Input, Node as Core, Outcome, Prune, Replay};
 use tokio::time::Instant;
 
@@ -16,6 +17,9 @@ use crate::error::{ForceLeaveError, JoinError, LeaveError};
 
 /// How often a node that is waiting to join checks its progress.
 const SEARCH_CHECK: Duration = Duration::from_millis(20);
+/// Maximum time that a join waits for this member's voter. A member whose voter has not started by then
+/// decides without it.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a join that reached at least one member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -65,7 +69,37 @@ impl Node {
     where
         I: PeerAddresses<Kind>,
     {
-        self.join_given(addrs.into_texts(), replay).await
+        let given = addrs.into_texts();
+        let log = self.log_id().await;
+        match self.join_given(given.clone(), replay).await {
+            Err(JoinError::NoneContacted(_)) if self.moves_from(log).await => {
+                self.join_given(given, replay).await
+            }
+            result => result,
+        }
+    }
+
+    async fn log_id(&self) -> Option<LogId> {
+        self.read(|core| Some(core.cluster_log()?.id)).await?
+    }
+
+    /// Whether a join that has failed is worth repeating, because it has led this member to another Raft
+    /// log. The first exchange fails while the member's voter decides on that.
+    async fn moves_from(&self, log: Option<LogId>) -> bool {
+        let deadline = Instant::now() + VERDICT_TIMEOUT;
+        while self.read(Core::is_judging_log).await == Some(true) {
+            if Instant::now() >= deadline {
+                return true;
+            }
+            if self
+                .pause_until(Instant::now() + SEARCH_CHECK)
+                .await
+                .is_none()
+            {
+                return false;
+            }
+        }
+        log.is_some() && self.log_id().await != log
     }
 
     async fn join_given(

@@ -3,6 +3,7 @@
 //! The `thane-order` crate implements the authority. Any member can send it requests with
 //! [`Node::call`](crate::Node::call).
 
+pub(crate) mod last_write;
 mod sessions;
 mod trailers;
 pub(crate) mod wanted;
@@ -19,6 +20,8 @@ use thane_core::topics::limits::BATCH_MESSAGES_MAX;
 use thane_wire::wire::{self, Form, Reader, Unbounded, Wire, Writer, wire};
 use thane_wire::{DecodeError, Error, ErrorKind, legacy_errors};
 
+#[doc(hidden)]
+pub use self::last_write::WriteMark;
 #[doc(hidden)]
 pub use self::sessions::{Holdings, SessionReport, Standing};
 #[doc(hidden)]

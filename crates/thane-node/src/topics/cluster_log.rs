@@ -4,10 +4,16 @@ use thane_core::ExtendedInput;
 pub use thane_core::cluster_log::{ClusterLog, LogId, LogRefusal};
 #[doc(hidden)]
 pub use thane_core::{
-    cluster_log::{HistoryRow, LogCommand, LogHistory, LogRow, Standing},
+    cluster_log::{
+        AdoptedRecovery, Cover, EntryId, GroupCover, HistoryRow, LogCommand, LogHistory, LogRow,
+        LogView, Release, Standing,
+    },
     topics::{NUMBER as ROW_LAYER, stored_voter_list, voter_list_key},
 };
 
+use tokio::sync::watch;
+
+use super::Notifications;
 use crate::Error;
 use crate::node::Node;
 
@@ -17,7 +23,8 @@ impl Node {
         self.read(|core| core.cluster_log().cloned()).await?
     }
 
-    /// Returns the peers that this member has refused in the last five minutes because of their logs.
+    /// Returns the peers that this member has refused in the last five minutes because of their logs,
+    /// oldest first.
     pub async fn log_refusals(&self) -> Vec<LogRefusal> {
         self.read(thane_core::Node::log_refusals)
             .await
@@ -25,13 +32,54 @@ impl Node {
     }
 
     /// Lets the members of other logs join this cluster once they have lost their quorum. They bring
-    /// their store and topics along. This cannot be undone.
+    /// their store and topics along, and their voters give up the writes that this log lacks. This
+    /// cannot be undone.
     ///
     /// # Errors
     /// If this member has no log, the log already replaces 32 others, or the disk fails.
     pub async fn adopt_logs(&self, ids: &[LogId]) -> Result<(), Error> {
+        self.admit_logs(ids, LogCommand::Adopt(ids.to_vec())).await
+    }
+
+    /// Like [`Node::adopt_logs`], for the logs that a restored backup names. Their voters keep their
+    /// writes, because a drill restores backups too.
+    ///
+    /// # Errors
+    /// See [`Node::adopt_logs`].
+    #[doc(hidden)]
+    pub async fn succeed_logs(&self, ids: &[LogId]) -> Result<(), Error> {
+        self.admit_logs(ids, LogCommand::Replace(ids.to_vec()))
+            .await
+    }
+
+    /// Makes this cluster give up its log for a recovery of it, even if its voters work. **The writes
+    /// that the recovered log lacks are lost.** This cannot be undone.
+    ///
+    /// # Errors
+    /// If this member has not [refused](Node::log_refusals) such a recovery recently, or the disk
+    /// fails.
+    pub async fn surrender_log(&self, to: LogId) -> Result<(), Error> {
         self.ensure_admitted()?;
-        self.command_log(LogCommand::Adopt(ids.to_vec())).await;
+        let own = self.cluster_log().await.map(|log| log.id);
+        if own.is_none_or(|own| own.origin != to.origin || own.recoveries >= to.recoveries) {
+            return Err(Error::invalid(format!(
+                "{to} is not a recovery of this cluster's log; give the ID of the recovered log, \
+                 which 'thane doctor' shows"
+            )));
+        }
+        if self.log_refusals().await.iter().all(|it| it.log != to) {
+            return Err(Error::conflict(format!(
+                "this agent has not met a member of log {to} in the last five minutes; run \
+                 'thane join' with the address of its voter, and try again"
+            )));
+        }
+        self.command_log(LogCommand::Surrender(to)).await;
+        Ok(self.commit_topics("the log was given up").await?)
+    }
+
+    async fn admit_logs(&self, ids: &[LogId], command: LogCommand) -> Result<(), Error> {
+        self.ensure_admitted()?;
+        self.command_log(command).await;
         let log = self.cluster_log().await.ok_or_else(|| {
             Error::unavailable("this member has no log ID yet; it gets one from an upgraded leader")
         })?;
@@ -44,6 +92,16 @@ impl Node {
             )));
         }
         Ok(self.commit_topics("the log was adopted").await?)
+    }
+
+    #[doc(hidden)]
+    pub async fn log_view(&self) -> Option<LogView> {
+        self.read(thane_core::Node::log_view).await?
+    }
+
+    #[doc(hidden)]
+    pub fn log_changes(&self) -> watch::Receiver<()> {
+        self.feature::<Notifications>().log.clone()
     }
 
     #[doc(hidden)]

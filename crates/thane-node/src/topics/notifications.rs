@@ -1,5 +1,5 @@
 //! The topics layer's notifications: new messages for subscribers, free capacity and completed disk
-//! writes for publishers, and requests to check the voters.
+//! writes for publishers, changes of the member's log, and requests to check the voters.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -24,6 +24,7 @@ pub(crate) struct Notifier {
     news: Arc<News>,
     room: watch::Sender<()>,
     redefined: watch::Sender<()>,
+    log: watch::Sender<()>,
     persisted: watch::Sender<OnDisk>,
 }
 
@@ -35,6 +36,8 @@ pub(crate) struct Notifications {
     pub(crate) room: watch::Receiver<()>,
     /// Changes when the route of a topic may have changed, before any caller can observe the cause.
     pub(crate) redefined: watch::Receiver<()>,
+    /// Changes with [`Node::log_view`](crate::Node::log_view).
+    pub(super) log: watch::Receiver<()>,
     /// `None` on a node without storage.
     pub(crate) persisted: Option<watch::Receiver<OnDisk>>,
     pub(crate) pacer: Arc<WritePacer>,
@@ -59,6 +62,7 @@ impl Notifier {
             news: Arc::downgrade(&self.news),
             room: self.room.subscribe(),
             redefined: self.redefined.subscribe(),
+            log: self.log.subscribe(),
             persisted: has_storage.then(|| self.persisted.subscribe()),
             pacer,
         }
@@ -77,6 +81,7 @@ impl LayerHandle for Notifier {
                 }
             }
             None if notification == HAS_ROOM => self.room.send_replace(()),
+            None if notification == VoterCheck::PREFIX => self.log.send_replace(()),
             None if notification.starts_with(VoterCheck::PREFIX) => {
                 voter_check::start(&notification.slice(VoterCheck::PREFIX.len()..), node);
             }

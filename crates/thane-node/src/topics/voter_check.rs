@@ -1,4 +1,4 @@
-//! Queries the voters for the core, which stores the refusal of a recovery only if they work.
+//! Queries the voters for the core, whose verdict on a recovery depends on whether they work.
 
 use std::collections::BTreeSet;
 use std::sync::Weak;

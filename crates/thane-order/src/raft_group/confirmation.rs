@@ -191,6 +191,7 @@ impl<M: Member> RaftGroup<M> {
     async fn ask_leader(&self, leader: &str) -> Option<u64> {
         let hints = Hints {
             highest_revision: self.highest_revision(),
+            last_write: self.missing_write(),
             ..Hints::default()
         };
         let question = hints.after(&Question::Ends(vec![KEYS_TOPIC]));

@@ -22,7 +22,7 @@ use crate::types::{CAPACITIES, COMMANDS, LogCommand};
 
 /// How long a leader waits after its own start before it starts an epoch. If the leader was
 /// restored from a backup, the delay lets members report the higher revisions that they have seen.
-const REPORTS_DUE: Duration = Duration::from_secs(2);
+pub(super) const REPORTS_DUE: Duration = Duration::from_secs(2);
 /// Higher revisions are ignored: no epoch could start above them, so the leader would retry forever.
 pub(super) const REPORTED_MAX: u64 = REVISION_JUMP_MAX - GAP_MAX - 1;
 /// Maximum time for applying the entries of earlier terms.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane::consistent::{Command, ConsistentStore, Position};
 use thane::sync::lock;
-use thane::topics::authority::{Answer, Assurance, Hints};
+use thane::topics::authority::{Answer, Assurance, Hints, WriteMark};
 use tokio::time::{Instant, timeout};
 
 use super::RaftGroup;
@@ -163,11 +163,14 @@ impl<M: Member> RaftGroup<M> {
         let answer = Answer::Ends(vec![confirmation.revision + 1]);
         let is_diverged = position != Position::default()
             && !self.shared.replica.read(|store| store.includes(position));
-        Ok(Assurance {
+        let assurance = Assurance {
             is_diverged,
             ..confirmation.assurance()
-        }
-        .after(&answer))
+        };
+        Ok(WriteMark::append(
+            self.last_write(),
+            assurance.after(&answer),
+        ))
     }
 
     /// Returns a later part of a snapshot. If that snapshot is gone, the download starts over.

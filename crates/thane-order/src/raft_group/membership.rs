@@ -21,7 +21,8 @@ use super::{DISK_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
 use crate::member::{Member, PlantedBug};
 use crate::recovery::RECOVERED_TERM_MIN;
 use crate::types::{
-    ANY_DISK, CAPACITIES, COMMANDS, DiskId, LogCommand, TypeConfig, VoterRequest, VoterResponse,
+    ANY_DISK, CAPACITIES, COMMANDS, DiskId, JUMPS, LogCommand, TypeConfig, VoterRequest,
+    VoterResponse,
 };
 
 /// How long to wait for a learner to catch up before reporting to the operator that it needs more
@@ -171,10 +172,10 @@ impl<M: Member> RaftGroup<M> {
                          cluster's consistent keys; upgrade it"
                     )));
                 }
-                Ok(VoterResponse::Hello { commands, .. }) if commands < self.log.version() => {
+                Ok(VoterResponse::Hello { commands, .. }) if commands < self.version_in_use() => {
                     return Err(Error::conflict(format!(
-                        "{name} runs a release that cannot read the log of a restored backup or a \
-                         large transaction; upgrade it"
+                        "{name} runs a release that cannot read the log of a recovery, a restored \
+                         backup or a large transaction; upgrade it"
                     )));
                 }
                 // It may have applied writes that the recovery lost, which Raft cannot undo.
@@ -200,6 +201,12 @@ impl<M: Member> RaftGroup<M> {
                 }
             }
         }
+    }
+
+    /// The first [`LOG_VERSION`](crate::types::LOG_VERSION) that can read this group's log and state.
+    fn version_in_use(&self) -> u32 {
+        let has_jumped = self.shared.sequencer().has_jumped();
+        self.log.version().max(if has_jumped { JUMPS } else { 0 })
     }
 
     /// Describes the problem if a member's disk is a copy of another voter's. Raft would treat the
@@ -528,7 +535,7 @@ impl<M: Member> RaftGroup<M> {
         self.announce_voters(metrics, &voters).await?;
         self.finish_joint_consensus(metrics).await?;
         // A voter that needs an operator must not hold up the others.
-        let mut result = Ok(());
+        let mut result = self.jump_if_due().await;
         for (disk, name) in unreachable {
             let replaced = self.replace_lost_disk(disk, &name).await;
             result = result.and(replaced);

@@ -11,7 +11,7 @@ use thane::consistent::has_waiters;
 use thane::sync::lock;
 use thane::task::boxed;
 use thane::topics::Sender;
-use thane::topics::authority::Answer;
+use thane::topics::authority::{Answer, WriteMark};
 use thane::topics::batching::Batching;
 use thane::topics::limits::{MESSAGE_BYTES_MAX, POST_MESSAGES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -66,7 +66,7 @@ impl<M: Member> RaftGroup<M> {
     /// a second copy would waste bandwidth.
     fn accept(self: &Arc<Self>, proposal: Proposal, back: Respond) {
         if let Some(outcome) = self.shared.sequencer().known_outcome(&proposal) {
-            return back(response(outcome));
+            return back(self.response(outcome));
         }
         let full_voter = if proposal.has_commands() || proposal.items.is_empty() {
             None
@@ -103,7 +103,8 @@ impl<M: Member> RaftGroup<M> {
     /// Returns why this voter cannot accept proposals, if it is not the leader or has no quorum.
     pub(super) fn cannot_lead(&self) -> Option<Answer> {
         if self.with_metrics(|metrics| self.can_commit(metrics)) {
-            let is_ready = !self.is_transferring() && !self.shared.sequencer().keys().is_empty();
+            let has_keys = !self.shared.sequencer().keys().is_empty();
+            let is_ready = has_keys && !self.is_transferring() && self.missing_write().is_none();
             return if is_ready {
                 None
             } else {
@@ -155,10 +156,12 @@ impl<M: Member> RaftGroup<M> {
             return Some(Answer::Busy);
         }
         self.cannot_lead().or_else(|| {
-            if proposal.has_commands() {
+            if self.awaits_reports() && proposal.is_write() {
+                Some(Answer::Led(None))
+            } else if proposal.has_commands() {
                 self.cannot_decide()
             } else {
-                None
+                self.due_jump().map(|_| Answer::Led(None))
             }
         })
     }
@@ -231,7 +234,7 @@ impl<M: Member> RaftGroup<M> {
         match written {
             Ok(outcomes) => {
                 for (asked, outcome) in asked.into_iter().zip(outcomes) {
-                    answer_all(asked, &response(outcome));
+                    answer_all(asked, &self.response(outcome));
                 }
             }
             Err(NotCommitted::NotLeader(leader)) => {
@@ -240,12 +243,15 @@ impl<M: Member> RaftGroup<M> {
             Err(NotCommitted::Unknown) => drop(asked),
         }
     }
-}
 
-fn response(outcome: Outcome) -> Bytes {
-    match outcome {
-        Outcome::Ordered { time, firsts } => Answer::Published { time, firsts }.encode(),
-        Outcome::Forgotten => Answer::Forgotten.encode(),
+    fn response(&self, outcome: Outcome) -> Bytes {
+        match outcome {
+            Outcome::Ordered { time, firsts } => {
+                let published = Answer::Published { time, firsts };
+                WriteMark::append(self.last_write(), published.encode())
+            }
+            Outcome::Forgotten => Answer::Forgotten.encode(),
+        }
     }
 }
 

@@ -8,7 +8,9 @@ use thane::ErrorKind;
 use thane::consistent::Command;
 use thane::identity::Role;
 use thane::task::boxed;
-use thane::topics::authority::{Answer, Hints, KEYS_TOPIC, Question, relay, relayed, service};
+use thane::topics::authority::{
+    Answer, Hints, KEYS_TOPIC, Question, WriteMark, relay, relayed, service,
+};
 use thane_wire::wire;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -48,11 +50,16 @@ impl Drop for Undecided {
 pub(super) struct Loading {
     pub(super) calls: mpsc::Receiver<IncomingCall>,
     pub(super) reported: u64,
+    pub(super) last_write: Option<WriteMark>,
 }
 
 impl Loading {
     pub(super) const fn new(calls: mpsc::Receiver<IncomingCall>) -> Self {
-        Self { calls, reported: 0 }
+        Self {
+            calls,
+            reported: 0,
+            last_write: None,
+        }
     }
 
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
@@ -68,6 +75,7 @@ impl Loading {
                 && roles::require(&call.by, call.role, Role::Locks).is_ok()
             {
                 self.reported = self.reported.max(hints.highest_revision);
+                self.last_write = self.last_write.max(hints.last_write);
             }
             (call.answer)(Answer::Led(None).encode());
         }
@@ -125,16 +133,18 @@ impl<M: Member> RaftGroup<M> {
                     continue;
                 }
             };
-            // A reported revision can raise the fencing tokens, so it is dropped unless the
-            // caller's role permits locks.
-            let body =
-                if hints.highest_revision > 0 && roles::require(&by, role, Role::Locks).is_err() {
-                    hints.highest_revision = 0;
-                    hints.after(&question)
-                } else {
-                    body
-                };
+            // A report can raise the fencing tokens or make the voters wait, so it is dropped unless
+            // the caller's role permits locks.
+            let has_report = hints.highest_revision > 0 || hints.last_write.is_some();
+            let body = if has_report && roles::require(&by, role, Role::Locks).is_err() {
+                hints.highest_revision = 0;
+                hints.last_write = None;
+                hints.after(&question)
+            } else {
+                body
+            };
             self.note_reported(hints.highest_revision);
+            self.note_write(hints.last_write);
             if matches!(question, Question::Follow { .. }) && by == self.member.name() {
                 self.network.last_contact.polled_by_own_replica();
             }
@@ -278,7 +288,10 @@ impl<M: Member> RaftGroup<M> {
     ) -> Result<Bytes, Answer> {
         let require_leader = || self.cannot_lead().map_or(Ok(()), Err);
         Ok(match question {
-            Question::Status => Answer::Status(Box::new(self.status().await)).encode(),
+            Question::Status => {
+                let status = Answer::Status(Box::new(self.status().await));
+                WriteMark::append(self.lost_write(), status.encode())
+            }
             Question::Follow { position, wait_ms } => {
                 let wait = Duration::from_millis(wait_ms);
                 match &hints.wanted {

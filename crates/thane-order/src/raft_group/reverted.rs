@@ -12,6 +12,7 @@
 //! A copy may also have a disk ID that the group has since replaced. The leader takes it back only
 //! if it holds an earlier state of the same log, because replication would overwrite anything else.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +51,8 @@ impl<M: Member> RaftGroup<M> {
     /// Queries the other voters until this voter has a leader, and everything that they have
     /// committed.
     pub(super) async fn learn_voting_floor(self: Arc<Self>) {
-        let mut committed = None;
+        // A voter that does not respond keeps its last value.
+        let mut commits = BTreeMap::new();
         let mut outvoted_since = None;
         loop {
             let others = self.others(&self.metrics());
@@ -59,24 +61,24 @@ impl<M: Member> RaftGroup<M> {
             for (disk, name) in others {
                 let network = self.network.clone();
                 queries.spawn(async move {
-                    network
-                        .call(&name, disk, &VoterRequest::Progress, RPC_TIMEOUT)
-                        .await
+                    let request = VoterRequest::Progress;
+                    (disk, network.call(&name, disk, &request, RPC_TIMEOUT).await)
                 });
             }
             let mut last = None;
             let mut conflicts = 0;
-            for response in queries.join_all().await {
+            for (disk, response) in queries.join_all().await {
                 if let Ok(VoterResponse::Progress {
                     last: theirs,
                     committed: known,
                 }) = response
                 {
                     last = last.max(theirs);
-                    committed = committed.max(known);
+                    commits.insert(disk, known);
                     conflicts += usize::from(known.is_some_and(|it| self.log.contradicts(it)));
                 }
             }
+            let committed = commits.values().copied().max().flatten();
             if self.has_leader() && self.log.last() >= committed {
                 *lock(&self.floor) = Some(VotingFloor::default());
                 return;
@@ -126,6 +128,14 @@ impl<M: Member> RaftGroup<M> {
     /// Whether a candidate whose log ends here, which may be this voter, is as far as the others
     /// have reported.
     pub(super) fn may_vote_for(&self, candidate: Option<LogId>) -> bool {
+        let is_behind_write = self.missing_write().is_some_and(|write| {
+            let is_own = candidate == self.log.last();
+            let end = candidate.map(|it| (it.leader_id.term, it.index));
+            is_own || end < Some((write.term, write.index))
+        });
+        if is_behind_write || self.abstention().is_some() {
+            return false;
+        }
         let is_early = self.since.elapsed() < UNCOMMITTED_FOR;
         let is_enough = |floor: VotingFloor| {
             candidate >= floor.committed && (candidate >= floor.last || !is_early)

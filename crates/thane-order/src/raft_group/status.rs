@@ -100,7 +100,9 @@ impl<M: Member> RaftGroup<M> {
             disk: self.member.offload(move || disk.space()).await,
             problem: (self.was_reverted && members.nodes().next().is_none())
                 .then(|| thane::topics::authority::REVERTED_DISK.to_owned())
-                .or_else(|| self.copied_disk(self.own, &self.member.name())),
+                .or_else(|| self.copied_disk(self.own, &self.member.name()))
+                .or_else(|| self.abstention())
+                .or_else(|| self.wait_for_write()),
         }
     }
 }

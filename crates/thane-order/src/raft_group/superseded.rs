@@ -17,6 +17,7 @@ use super::RaftGroup;
 use super::status::status_of;
 use crate::member::{Member, known_card};
 use crate::recovery::{RECOVERED_TERM_MIN, refused_row};
+use crate::service::Stop;
 
 /// How often a voter without a quorum looks for refused joins.
 const REFUSAL_INTERVAL: Duration = Duration::from_millis(500);
@@ -115,7 +116,7 @@ impl<M: Member> RaftGroup<M> {
             .await
             .is_some_and(|log| log.id.recoveries > own / RECOVERED_TERM_MIN);
         if is_obsolete && has_moved {
-            self.give_up(crate::replaced::REPLACED.to_owned());
+            self.given_up.send_replace(Some(Stop::Replaced));
         } else if is_obsolete {
             self.give_up(obsolete_log(&self.member.name()));
         }

@@ -22,7 +22,7 @@ use super::views::Views;
 use crate::disk::{Content, Disk, Store};
 use crate::member::{Absence, IncomingCall, Member, PlantedBug};
 use crate::recovery::reset_incomplete_disk;
-use crate::service::{OpenDisk, init_disk, run_groups};
+use crate::service::{OpenDisk, Stop, init_disk, run_groups};
 use crate::types::{Setup, VoterRequest, VoterResponse};
 
 pub(super) const TOPIC: u64 = 7;
@@ -506,7 +506,9 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
             own,
             setup,
         };
-        let problem = run_groups(&member, found).await;
+        let Stop::Failed(problem) = run_groups(&member, found).await else {
+            unreachable!("simulated members have no log ID");
+        };
         member
             .world
             .note(&|| format!("{} is suspended: {problem}", member.name));

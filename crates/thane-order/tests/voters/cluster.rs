@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::members::{Member, PATIENCE, three, until};
 use thane::testing::Network;
 use thane::topics::authority::{Answer, Change, Question, VoterStatus, service};
-use thane::topics::limits::TOPICS_MAX;
+use thane::topics::limits::{JUMP_UNIT, TOPICS_MAX};
 use thane::topics::{Delivery, SequencedBy, StartAt};
 use thane::{Node, Status};
 use thane_order::{Order, Settings, StartError, recover, seems_replaced};
@@ -81,6 +81,22 @@ impl Member {
         })
         .await;
     }
+}
+
+/// Like [`Member::read`], but skips the gap that a recovery leaves.
+async fn messages(node: &Node, topic: &str, count: usize) -> Vec<(u64, String)> {
+    let mut deliveries = node.topic(topic).subscribe(StartAt::Oldest);
+    let mut read = Vec::new();
+    while read.len() < count {
+        let next = tokio::time::timeout(PATIENCE, deliveries.next()).await;
+        if let Delivery::Message {
+            number, payload, ..
+        } = next.unwrap().unwrap()
+        {
+            read.push((number, String::from_utf8(payload.to_vec()).unwrap()));
+        }
+    }
+    read
 }
 
 fn has_set_log_aside(net: &Network, name: &str) -> bool {
@@ -406,7 +422,8 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     let last = recover(&net.data_dir("c"), "c", true).unwrap().last;
     assert_eq!(recover(&net.data_dir("c"), "c", false).unwrap().last, last);
     let c = Member::start(&net, "c", &settings, None).await;
-    assert_eq!(c.node.topic("ledger").publish("2").await.unwrap().first, 2);
+    let second = c.node.topic("ledger").publish("2").await.unwrap().first;
+    assert!(second > JUMP_UNIT, "{second}");
     // The others still have a quorum of the old log, but must not use it.
     let old = [
         Member::start(&net, "a", &settings, Some(&c.node)).await,
@@ -430,8 +447,8 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     assert_eq!(added, Ok(Answer::Done));
     a.knows("ledger").await;
     assert_eq!(
-        a.read("ledger", 2).await,
-        [(1, "1".into()), (2, "2".into())]
+        messages(&a.node, "ledger", 2).await,
+        [(1, "1".into()), (second, "2".into())]
     );
     a.stop().await;
     c.stop().await;

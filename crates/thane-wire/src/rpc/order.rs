@@ -16,6 +16,41 @@ pub struct ChangeOrder {
     pub member: String,
 }
 
+/// Chooses between the agent's Raft log and another.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct AdoptLog {
+    /// The ID of the other log.
+    pub log: String,
+    /// Whether the agent's cluster moves to that log. Otherwise, the members of that log move.
+    pub force: bool,
+}
+
+impl AdoptLog {
+    /// Creates the request.
+    pub fn new(log: &str, force: bool) -> Self {
+        Self {
+            log: log.to_owned(),
+            force,
+        }
+    }
+}
+
+/// What the agent knows of the cost of an [`AdoptLog`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Adoption {
+    /// The ID of the agent's log.
+    pub own_log: String,
+    /// A voter of the log that is given up.
+    pub voter: String,
+    /// The number of writes that this voter has at least, and that the remaining log lacks. It is 0 if
+    /// none are known.
+    pub writes: u64,
+    /// Whether the other log has refused the agent's, and still has a quorum.
+    pub has_quorum: bool,
+}
+
 /// A voter of one Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OrderVoter {
@@ -59,6 +94,8 @@ named! {
 
 wire! {
     map ChangeOrder { change: "Change", member: "Member" }
+    map AdoptLog { force: "Force", log: "Log" }
+    map Adoption { has_quorum: "HasQuorum", own_log: "OwnLog", voter: "Voter", writes: "Writes" }
     map OrderVoter {
         behind: "Behind", decided: "Decided", free: "Free", group: "Group", member: "Member", problem: "Problem", slowest: "Slowest",
         state: "State", sync: "Sync", used: "Used",

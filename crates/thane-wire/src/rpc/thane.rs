@@ -32,7 +32,7 @@ use super::operator::{
     ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission,
     ReadOperatorCoverage, ReadTokenClock, SubmitOperatorRecords,
 };
-use super::order::{ChangeOrder, OrderStatus, OrderVoter};
+use super::order::{AdoptLog, Adoption, ChangeOrder, OrderStatus, OrderVoter};
 use super::page::PageAddress;
 use super::ready::CheckReady;
 use super::reload::{Reload, Reloaded};
@@ -336,6 +336,7 @@ commands! {
     "history"             ReadHistory       -> History, Long;
     "hold-service"        HoldService       -> HeldService, Long;
     "renew-session"       RenewSession      -> RenewedSession, Long => NeedsLocks;
+    "adopt-log"           AdoptLog          -> Adoption, Long;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {

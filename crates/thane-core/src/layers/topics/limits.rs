@@ -17,6 +17,10 @@ pub const DEFINITION_BYTES_MAX: usize = 768;
 pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of messages in a batch.
 pub const BATCH_MESSAGES_MAX: usize = 4096;
+/// After a recovery, totally ordered topics continue above a multiple of this. It is far more messages
+/// than a recovery loses.
+#[doc(hidden)]
+pub const JUMP_UNIT: u64 = 1_000_000_000;
 /// Maximum sequence number, which is never reached in practice.
 pub const NUMBER_MAX: u64 = crate::util::interval_set::NUMBER_MAX;
 /// Maximum number of direct causal dependencies per batch. If a message has more, empty batches

@@ -30,7 +30,7 @@ pub(crate) use self::eviction::{ENTRY_BYTES, Pins};
 pub(crate) use self::feed::{Backlog, Next};
 pub use self::read::{Delivery, GapReason, SequencedBy};
 use super::batch::{MessageBatch, Sender, ShortId};
-use super::limits::{GAPS_MAX, MESSAGE_COST, WAITING_MAX};
+use super::limits::{GAPS_MAX, JUMP_UNIT, MESSAGE_COST, WAITING_MAX};
 use super::settings::{Keep, Order, Settings};
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::{Time, milliseconds};
@@ -428,6 +428,11 @@ impl Log {
 
     /// Inserts a batch, and delivers every batch whose dependencies are now satisfied.
     pub(crate) fn insert(&mut self, batch: &Arc<MessageBatch>, now: Time) -> Insertion {
+        // Voters give such a number only to the first message of a topic that was unused at their
+        // recovery, so there is nothing to wait for.
+        if batch.id.first % JUMP_UNIT == 1 && batch.id.sender.is_group() {
+            self.set_first_number(&batch.id.sender, batch.id.first);
+        }
         let order = self.order;
         let era = self.era();
         let publisher = self.sender(&batch.id.sender);

@@ -94,8 +94,10 @@ pub(super) fn note_removals(card: &mut Definition, voters: &[String], previous: 
     card.settings.remove(REMOVED);
 }
 
-/// Passes the node's checks to the driver, because only the driver can call the voters.
+/// Wakes this member's voter, and passes the node's checks to the driver, because only the driver can
+/// call the voters.
 pub(super) fn request_voter_checks(cx: &mut LayerContext<'_>) {
+    cx.tell_owned(VoterCheck::PREFIX.to_vec());
     for check in std::mem::take(&mut cx.cx.log.new_checks) {
         cx.tell_owned([VoterCheck::PREFIX, &wire::encode(&check)].concat());
     }

@@ -4,10 +4,8 @@
 //! to a *meeting*: a full state exchange, in which each side decides whether it moves to the other's
 //! log. If neither does, both list the other as failed and ignore its gossip. They keep meeting, so
 //! the refusal ends by itself once an operator has resolved it.
-//!
-//! A working cluster's refusal of a recovery must outlast its evidence. The node has the driver query
-//! the voters, applies the rules again to those that have responded, and then stores the refusal in
-//! the log's history, which spreads to all members.
+
+mod moves;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,11 +19,10 @@ use thane_wire::{DecodeError, wire};
 use super::raft_log::{LogTrailer, TWO_CLUSTERS};
 use crate::api::delegate::{Candidate, Veto};
 use crate::api::member::State;
-use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::cluster_log::meeting::{Meeting, Side};
 use crate::cluster_log::rules::{Refusal, Succession, Verdict};
-use crate::cluster_log::{ClusterLog, LogCommand, LogHistory, LogId, LogRefusal, VoterCheck};
+use crate::cluster_log::{ClusterLog, LogCommand, LogHistory, LogId, LogRefusal};
 use crate::context::Context;
 use crate::context::log::{Introduction, LogMessage};
 use crate::context::packets::Receiver;
@@ -41,9 +38,12 @@ use crate::trust::grant::Role;
 
 /// Maximum number of refused peers that a node remembers.
 const REFUSALS_MAX: usize = 1024;
-/// Maximum number of logs whose refusal awaits the voters' responses. Any other log is checked at its
-/// next meeting.
-const UNCONFIRMED_MAX: usize = 8;
+/// How long after its start a member that is listed as a voter waits for that voter to start. It
+/// takes a moment, unless the application runs without one.
+const VOTER_STARTS_WITHIN: Duration = Duration::from_secs(10);
+/// Maximum number of refused peers that a node calls to get a new verdict. This covers the
+/// voters of most clusters, and the other peers follow those.
+const MEETINGS_MAX: usize = 5;
 /// How long a refusal is reported after the last meeting.
 const REPORTED_FOR: Duration = Duration::from_secs(300);
 
@@ -53,7 +53,7 @@ impl Node {
         self.cx.log.own.as_ref()
     }
 
-    /// Returns the peers that this node has recently refused because of their logs.
+    /// Returns the peers that this node has recently refused because of their logs, oldest first.
     pub fn log_refusals(&self) -> Vec<LogRefusal> {
         let recent = self
             .cx
@@ -61,7 +61,9 @@ impl Node {
             .refusals
             .values()
             .filter(|(at, _)| self.cx.now.since(*at) < REPORTED_FOR);
-        recent.map(|(_, refusal)| refusal.clone()).collect()
+        let mut recent: Vec<_> = recent.collect();
+        recent.sort_by_key(|(at, _)| *at);
+        recent.into_iter().map(|(_, it)| it.clone()).collect()
     }
 
     /// Returns whether this node has arrived in a cluster in which another running node has its name.
@@ -73,24 +75,37 @@ impl Node {
         let own = self.cx.log.own.clone();
         match (command, own) {
             (LogCommand::ExpectVoters(names), _) => self.cx.log.expected_voters = names,
-            (LogCommand::VoterHasLog(has_log), _) => {
-                if !has_log && !self.cx.log.lacks_raft_log {
-                    // The node starts before its voter, and may have refused a peer on its behalf.
-                    self.cx.log.refusals.clear();
-                }
-                self.cx.log.lacks_raft_log = !has_log;
+            (LogCommand::VoterHasLog(has_log), _) => self.voter_reported(has_log),
+            (LogCommand::MeetAwaited, _) => {
+                let awaited = self.cx.log.awaited;
+                self.meet_refused(awaited.as_slice());
             }
+            (LogCommand::VoterReleased(to), _) => self.voter_released(to),
+            (LogCommand::VoterKeptLog { to, writes }, _) => self.voter_kept_log(to, writes),
             (LogCommand::VotersResponded { refused, voters }, _) => {
                 self.voters_responded(refused, voters);
             }
-            (LogCommand::Adopt(_) | LogCommand::MarkUsed, None) => {}
             (LogCommand::MarkUsed, Some(log)) => self.update_log(ClusterLog {
                 is_used: true,
                 ..log
             }),
-            (LogCommand::Adopt(ids), Some(mut log)) => {
+            (LogCommand::Replace(ids), Some(mut log)) => {
                 log.add_replaced(&ids);
                 self.update_log(log);
+            }
+            (LogCommand::Adopt(ids), Some(mut log)) => {
+                let mut history = self.cx.log.history.clone();
+                for id in &ids {
+                    history.add_adoption(*id, log.id);
+                }
+                log.add_replaced(&ids);
+                self.update_log_and_history(log, &history);
+                self.meet_refused(&ids);
+            }
+            (LogCommand::Surrender(to), Some(log)) => {
+                let mut history = LogHistory::default();
+                history.choices.surrendered_to = Some(to);
+                self.update_log_and_history(log, &history);
             }
             (LogCommand::Confirm { raft, is_used }, own) => {
                 let id = LogId::of_raft(raft);
@@ -106,6 +121,18 @@ impl Node {
                 log.is_used |= is_used;
                 self.update_log(log);
             }
+            (_, None) => {}
+        }
+    }
+
+    /// Calls the refused members of these logs that this node has met last.
+    fn meet_refused(&mut self, logs: &[LogId]) {
+        let refusals = self.cx.log.refusals.values();
+        let peers = refusals.filter(|(_, it)| logs.contains(&it.log));
+        let mut peers: Vec<_> = peers.map(|(at, it)| (*at, it.addr)).collect();
+        peers.sort_unstable();
+        for (_, addr) in peers.into_iter().rev().take(MEETINGS_MAX) {
+            self.meet_again(addr);
         }
     }
 
@@ -133,6 +160,11 @@ impl Node {
             return;
         }
 
+        let known = self.cx.log.history.choices.surrendered_to;
+        let surrender = history
+            .choices
+            .surrendered_to
+            .filter(|to| Some(*to) != known);
         self.cx.log.set(Some(log));
         self.cx.log.history = history;
         if has_moved {
@@ -160,6 +192,9 @@ impl Node {
             if self.cx.checks_logs(to, Receiver::Member(id)) {
                 introduce(&mut self.cx, to, Receiver::Member(id));
             }
+        }
+        if let Some(to) = surrender {
+            self.meet_refused(&[to]);
         }
     }
 
@@ -267,9 +302,10 @@ impl Node {
         {
             let meeting = self.meeting(&own, (&peer, &voters), remote, None);
             let refusal = match meeting.verdict() {
-                Verdict::Refuse(refusal) => refusal,
                 // An inspection merges nothing, so it never makes this node move.
                 Verdict::Same | Verdict::Follow(_) => Refusal::Separate,
+                Verdict::Refuse(Refusal::HasQuorum) => return,
+                Verdict::Refuse(refusal) => refusal,
             };
             self.refuse(meeting, refusal, addr);
         }
@@ -295,14 +331,17 @@ impl Node {
         let addr = addr.ok_or_else(|| Veto::new("the peer's name or address is invalid"))?;
 
         let meeting = self.meeting(&own, (peer, voters), remote, dialed);
+        let is_reliable = is_trusted && !meeting.needs_cover_from_voter();
         match meeting.verdict() {
             Verdict::Same => {
                 self.merge_log(own, &peer.log, &meeting.peer.history);
                 self.cx.log.refusals.remove(&addr);
                 Ok(())
             }
-            Verdict::Follow(why) if is_trusted || why == Succession::Unused => {
-                self.move_to(&own, &meeting.peer, why);
+            Verdict::Follow(why) if is_reliable || why == Succession::Unused => {
+                if !self.follow(meeting, why, addr) {
+                    return Err(self.veto_for_now(addr));
+                }
                 if let Some(addr) = dialed {
                     // The peer has not merged this node's state.
                     self.cx
@@ -310,13 +349,15 @@ impl Node {
                 }
                 Ok(())
             }
-            Verdict::Follow(_) => {
+            Verdict::Refuse(Refusal::HasQuorum) if is_reliable => {
+                Err(self.refuse(meeting, Refusal::HasQuorum, addr))
+            }
+            Verdict::Follow(_) | Verdict::Refuse(Refusal::HasQuorum) => {
                 let voter =
                     live_in(&self.cx, remote).find(|it| voters.iter().any(|name| name == it.name));
                 if let Some(addr) = voter.map(|it| it.addr).filter(|addr| Some(*addr) != dialed) {
                     self.cx.log.invited = [addr].into();
-                    self.cx
-                        .dial(addr, Receiver::Anyone, self.cx.join_purpose(None));
+                    self.meet_again(addr);
                 }
                 Err(Veto::new(
                     "only a voter can confirm that the Raft log was replaced; join a voter instead",
@@ -327,16 +368,17 @@ impl Node {
                 let is_older_original = trailer.history.is_none()
                     && peer.name == own.recovered_voter
                     && meeting.peer.lists_quorum;
-                if !meeting.is_refused_by_source() && !is_older_original {
+                if meeting.is_refused_by_source() || is_older_original {
+                    self.update_log(ClusterLog {
+                        is_copy: true,
+                        ..own
+                    });
+                } else if meeting.newer_writes_of_peer() == 0 && !meeting.is_adopted() {
                     return Err(Veto::new(format!(
                         "{} has not followed the recovery of the voters yet; if that lasts, run 'thane doctor' there",
                         peer.name
                     )));
                 }
-                self.update_log(ClusterLog {
-                    is_copy: true,
-                    ..own
-                });
                 Err(self.refuse(meeting, Refusal::Separate, addr))
             }
             Verdict::Refuse(refusal) => Err(self.refuse(meeting, refusal, addr)),
@@ -393,7 +435,14 @@ impl Node {
         );
         self.cx.counters.merges_refused += 1;
         if let Some(addr) = address_of(&self.cx, peer) {
-            self.keep_out(name, addr, &reason);
+            self.keep_out(LogRefusal {
+                name: name.clone(),
+                addr,
+                reason: reason.clone(),
+                log: peer.log.id,
+                newer_writes: 0,
+                has_quorum: false,
+            });
         }
         Err(Veto::new(reason))
     }
@@ -415,7 +464,12 @@ impl Node {
         let listed: Vec<_> = live_in(cx, remote).collect();
 
         let our_voters = self.anti_entropy.known_voters(cx, &self.layers);
-        let candidates = our_voters.iter().chain([&peer.log.recovered_voter]);
+        let their_history = trailer.history.unwrap_or_default();
+        let first_recovered = their_history.recovery_of(own.id).map(|it| &it.voter);
+        let recovered = first_recovered
+            .into_iter()
+            .chain([&peer.log.recovered_voter]);
+        let candidates = our_voters.iter().chain(recovered);
         let running_here = candidates.filter(|name| runs_only_here(cx, name, &listed));
         let data_origin = self.anti_entropy.data_origin(cx, &self.layers);
         let voter_list = self.layers.iter().find_map(|layer| layer.voter_list(own));
@@ -427,6 +481,7 @@ impl Node {
             voters: our_voters,
             lists_quorum: data_origin.has_quorum,
             restore: data_origin.restore,
+            newer_writes: None,
         };
 
         let running_there = their_voters.iter().filter(|name| {
@@ -436,28 +491,26 @@ impl Node {
         let their_side = Side {
             name: peer.name.clone(),
             log: peer.log.clone(),
-            history: trailer.history.unwrap_or_default(),
+            history: their_history,
             running: running_there.cloned().collect(),
             voters: their_voters.to_vec(),
             lists_quorum: trailer.data_origin.has_quorum,
             restore: trailer.data_origin.restore,
+            newer_writes: trailer.newer_writes,
         };
 
-        let raft_logs = self
-            .anti_entropy
-            .raft_log(cx, &self.layers)
-            .zip(trailer.log);
+        let expects_voter =
+            own.voters.contains(&own.name) && cx.now.since_start() < VOTER_STARTS_WITHIN;
         Meeting {
             own,
             peer: their_side,
             voter_list,
-            lacks_raft_log: cx.log.lacks_raft_log,
+            lacks_raft_log: !cx.log.voter_has_log.unwrap_or(expects_voter),
             configured_voters: cx.log.expected_voters.clone(),
             is_fellow_member: raft_log::live_entry(cx, &peer.name)
                 .is_some_and(|entry| Some(entry.reached_at()) == address_of(cx, peer)),
             is_sought: dialed.is_some_and(|addr| self.seeks(addr)),
-            are_rivals: raft_logs
-                .is_some_and(|(ours, theirs)| raft_log::are_rivals(cx, &ours, &theirs, remote)),
+            are_voters_checked: false,
         }
     }
 
@@ -468,113 +521,6 @@ impl Node {
         !has_seeds
             || self.cx.log.invited.contains(&addr)
             || self.seeds.resolved().any(|seed| seed == addr)
-    }
-
-    fn move_to(&mut self, own: &ClusterLog, peer: &Side, why: Succession) {
-        let mut log = peer.log.clone();
-        let reason = match why {
-            Succession::Recovered => "the voters were recovered",
-            Succession::Replaced => "an operator has replaced it",
-            Succession::Unused => {
-                log.add_replaced(&[own.id]);
-                "it was never used"
-            }
-        };
-        self.cx
-            .notice(Level::Warn, Subsystem::Serf, "log_changed", None, || {
-                format!(
-                    "leaving Raft log {} for {}'s log {}, because {reason}",
-                    own.id, peer.name, log.id
-                )
-            });
-        self.update_log_and_history(log, &peer.history);
-    }
-
-    fn refuse(&mut self, meeting: Meeting, refusal: Refusal, addr: SocketAddr) -> Veto {
-        let Meeting { own, peer, .. } = &meeting;
-        let name = &peer.name;
-        let reason = format!(
-            "{TWO_CLUSTERS}, each with its own voters ({}; {}): {name} has Raft log {}, and {} has {}. {}",
-            peer.voters.join(", "),
-            own.voters.join(", "),
-            peer.log.id,
-            own.name,
-            own.log.id,
-            refusal.remedy(&meeting, self.cx.own_addr(), addr),
-        );
-        self.cx.counters.merges_refused += u64::from(!meeting.awaits_peer());
-        self.keep_out(name, addr, &reason);
-        if meeting.is_lasting_refusal() {
-            self.check_voters(meeting, addr);
-        }
-        Veto::new(reason)
-    }
-
-    /// Remembers a refused peer, and stops listing it as a member.
-    fn keep_out(&mut self, name: &str, addr: SocketAddr, reason: &str) {
-        if self.cx.log.refusals.len() >= REFUSALS_MAX {
-            self.cx.log.refusals.pop_first();
-        }
-        if self.cx.is_own_address(addr) {
-            return;
-        }
-        let refusal = LogRefusal {
-            name: name.to_owned(),
-            addr,
-            reason: reason.to_owned(),
-        };
-        self.cx.log.refusals.insert(addr, (self.cx.now, refusal));
-        if let Some(id) = self.cx.table.find(name)
-            && self.cx.table[id].is_live()
-            && self.cx.table[id].reached_at() == addr
-        {
-            self.detector.disown(&mut self.cx, id);
-        }
-    }
-
-    /// Has the driver query the voters on which a refusal rests, unless it is doing that already.
-    fn check_voters(&mut self, meeting: Meeting, addr: SocketAddr) {
-        let log = &mut self.cx.log;
-        let refused = meeting.peer.log.id;
-        if log.unconfirmed.contains_key(&refused) || log.unconfirmed.len() >= UNCONFIRMED_MAX {
-            return;
-        }
-        let voters = meeting.own.voters.clone();
-        log.new_checks.push(VoterCheck { refused, voters });
-        log.unconfirmed.insert(refused, (addr, meeting));
-        log.has_changed = true;
-    }
-
-    /// Stores a refusal if the voters that have responded are enough to justify it.
-    fn voters_responded(&mut self, refused: LogId, voters: Vec<String>) {
-        let Some((addr, meeting)) = self.cx.log.unconfirmed.remove(&refused) else {
-            return;
-        };
-        let meeting = meeting.with_running(voters);
-        let Some(own) = self
-            .cx
-            .log
-            .own
-            .clone()
-            .filter(|_| meeting.is_lasting_refusal())
-        else {
-            return;
-        };
-
-        self.cx.notice(Level::Warn, Subsystem::Serf, "recovery_refused", None, || {
-            format!(
-                "this cluster's voters work, so it will never follow {}'s recovered Raft log {refused}, \
-                 unless an operator adopts log {} there; see 'thane doctor'",
-                meeting.peer.name, own.id
-            )
-        });
-        let mut history = self.cx.log.history.clone();
-        history.add_refusal(&meeting.peer.log);
-        self.update_log_and_history(own, &history);
-
-        // The refused side marks itself, which it should do before it meets a member that is away.
-        self.cx
-            .dial(addr, Receiver::Anyone, self.cx.join_purpose(None));
     }
 }
 

@@ -7,11 +7,13 @@
 
 use thane_wire::gossip::{NodeState, NodeStateKind, ip_from_bytes};
 use thane_wire::stream::PushPull;
+use thane_wire::wire::Last;
 
 use super::leftovers::DataOrigin;
 use super::trailer::{self, Trailer};
 use crate::api::delegate::Veto;
 use crate::cluster_log::LogHistory;
+use crate::cluster_log::meeting::NewerWrites;
 use crate::context::Context;
 use crate::context::log::Introduction;
 use crate::layer::RaftLog;
@@ -29,10 +31,12 @@ pub(super) struct LogTrailer {
     pub(super) sender: Option<(Introduction, Vec<String>)>,
     /// The history of the sender's log. Thane 0.1.3 sends none, and stores no refusals.
     pub(super) history: Option<LogHistory>,
+    /// Why the sender's voter has last kept its log.
+    pub(super) newer_writes: Option<NewerWrites>,
 }
 
 thane_wire::wire::wire! {
-    struct LogTrailer { data_origin, log, sender: thane_wire::wire::Last, history: thane_wire::wire::Last }
+    struct LogTrailer { data_origin, log, sender: Last, history: Last, newer_writes: Last }
 }
 
 impl LogTrailer {
@@ -61,6 +65,7 @@ impl AntiEntropy {
                 data_origin,
                 log,
                 history: sender.is_some().then(|| cx.log.history.clone()),
+                newer_writes: cx.log.newer_writes,
                 sender,
             },
         )
@@ -107,12 +112,7 @@ pub(in crate::node) fn note_remote_error(cx: &mut Context, text: &str) {
     cx.counters.merges_refused += u64::from(text.starts_with(TWO_CLUSTERS));
 }
 
-pub(super) fn are_rivals(
-    cx: &Context,
-    ours: &RaftLog,
-    theirs: &RaftLog,
-    remote: &PushPull,
-) -> bool {
+fn are_rivals(cx: &Context, ours: &RaftLog, theirs: &RaftLog, remote: &PushPull) -> bool {
     if ours.id == theirs.id {
         return false;
     }

@@ -592,7 +592,7 @@ impl Plan {
                 let mut logs = self.logs.clone();
                 logs.retain(|id| id.origin != own.id.origin);
                 warning = warning.or(node
-                    .adopt_logs(&logs)
+                    .succeed_logs(&logs)
                     .await
                     .err()
                     .map(|error| error.to_string()));

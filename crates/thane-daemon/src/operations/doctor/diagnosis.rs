@@ -1,6 +1,6 @@
 //! Collects the [`Diagnosis`] that `thane doctor` evaluates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -57,10 +57,11 @@ impl Backend {
     pub(super) async fn diagnose(&self, ask: AskForKeys) -> Diagnosis {
         let agent = &self.agent;
         let node = &self.agent.node;
-        let (mut diagnosis, survey, unreachable, foreign_seeds) = tokio::join!(
+        let (mut diagnosis, survey, unreachable, lost_writes, foreign_seeds) = tokio::join!(
             self.diagnostics.diagnose(node, ask),
             self.diagnostics.surveys.get(agent, ask),
             unreachable_cells(node, ask),
+            voters_with_lost_writes(node, ask),
             node.foreign_seeds(if ask == AskForKeys::Now {
                 SEEDS_TIMEOUT
             } else {
@@ -88,6 +89,7 @@ impl Backend {
         diagnosis.clocks_off = super::clocks::far_off(node.name(), &survey.clocks);
         diagnosis.versions = survey.versions;
         diagnosis.obsolete_logs = survey.obsolete_logs;
+        diagnosis.lost_writes = lost_writes;
         diagnosis.replaced_files = super::replaced::list(agent).await.unwrap_or_default();
         diagnosis.other_logs = node
             .log_refusals()
@@ -281,6 +283,14 @@ async fn add_cells(node: &Node, diagnosis: &mut Diagnosis) {
     diagnosis.cells_silent = silent
         .map(|cell| (cell.name.clone(), cell.age.as_secs()))
         .collect_map();
+}
+
+/// Queries the voters, unless the diagnosis must not wait.
+async fn voters_with_lost_writes(node: &Node, ask: AskForKeys) -> BTreeSet<String> {
+    match ask {
+        AskForKeys::Now => node.voters_with_lost_writes().await,
+        AskForKeys::Later(_) => BTreeSet::new(),
+    }
 }
 
 /// Pings the other cells, unless the diagnosis must not wait. Silent cells are reported separately.

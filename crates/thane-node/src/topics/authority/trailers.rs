@@ -8,7 +8,7 @@ use thane_core::consistent::{Position, SessionId};
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form as _, Last, Most, Reader, Wire, Writer, wire};
 
-use super::{Answer, Question, SessionReport, Wanted};
+use super::{Answer, Question, SessionReport, Wanted, WriteMark};
 
 /// The tag of a question that a voter relays to the leader. The member's question follows
 /// unchanged.
@@ -49,6 +49,8 @@ pub struct Hints {
     pub wanted: Option<Wanted>,
     /// Maximum size of the next part of a snapshot, if the member's line is slow.
     pub part_bytes: Option<u32>,
+    /// The last write that the member knows in this group.
+    pub last_write: Option<WriteMark>,
 }
 
 /// A voter's evidence that its replica is current.
@@ -79,7 +81,8 @@ impl Wire for Hints {
         self.unreachable.write(w);
 
         let flags = [self.applies_large, self.applies_capacity, self.can_share];
-        let is_long = self.accepts_stale || self.wanted.is_some() || self.part_bytes.is_some();
+        let is_longer = self.part_bytes.is_some() || self.last_write.is_some();
+        let is_long = self.accepts_stale || self.wanted.is_some() || is_longer;
         if self.sessions.is_empty() && !is_long {
             let count = flags.iter().rposition(|flag| *flag).map_or(0, |at| at + 1);
             return flags[..count].iter().for_each(|flag| flag.write(w));
@@ -92,9 +95,10 @@ impl Wire for Hints {
             self.accepts_stale.write(w);
             self.wanted.write(w);
         }
-        if self.part_bytes.is_some() {
+        if is_longer {
             self.part_bytes.write(w);
         }
+        <Last>::write(&self.last_write, w);
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
@@ -109,6 +113,7 @@ impl Wire for Hints {
             accepts_stale: <Last>::read(r, "accepts_stale")?,
             wanted: <Last>::read(r, "wanted")?,
             part_bytes: <Last>::read(r, "part_bytes")?,
+            last_write: <Last>::read(r, "last_write")?,
         })
     }
 }

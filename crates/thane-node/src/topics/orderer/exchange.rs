@@ -80,6 +80,7 @@ impl Node {
             names: voters,
         };
         let mut overdue = Vec::new();
+        proposer.share_last_write(self.last_write(group));
         loop {
             proposer.set_marks(self.marks());
             let action = proposer.poll(Instant::now(), self.highest_revision(), || self.entropy());

@@ -13,7 +13,8 @@ use super::detour::Detour;
 use crate::Backoff;
 use crate::calls::CallError;
 use crate::driver::events::Marks;
-use crate::topics::authority::{Answer, Hints, Question};
+use crate::topics::authority::last_write::LastWrite;
+use crate::topics::authority::{Answer, Hints, Question, WriteMark};
 
 /// How long an unreachable voter is avoided. If it is the leader, another voter relays this
 /// member's requests meanwhile. The time grows, because each futile attempt can stall this member's
@@ -45,6 +46,9 @@ pub(super) struct LeaderRoute {
     no_quorum: Option<(Answer, usize)>,
     /// See [`Hints::sessions`].
     sessions: Vec<SessionId>,
+    last_write: LastWrite,
+    /// The write that the last request has reported.
+    reported: Option<WriteMark>,
     detour: Detour,
     /// Whether the last request has taken the detour.
     is_on_detour: bool,
@@ -100,6 +104,11 @@ impl LeaderRoute {
         }
     }
 
+    /// Makes the requests report the member's last write, and the responses update it.
+    pub(super) fn share_last_write(&mut self, last_write: LastWrite) {
+        self.last_write = last_write;
+    }
+
     /// Replaces the members that are marked as unreachable.
     pub(super) fn set_marks(&mut self, marks: Marks) {
         self.marks = marks;
@@ -131,6 +140,7 @@ impl LeaderRoute {
         question: &Question,
         highest_revision: u64,
     ) -> (String, Bytes) {
+        self.reported = self.last_write.get();
         let relay = self.detour.next(now);
         let relay = relay.filter(|voter| !self.avoids(voter, now));
         self.is_on_detour = relay.is_some();
@@ -156,6 +166,7 @@ impl LeaderRoute {
             highest_revision,
             unreachable,
             sessions: self.sessions.clone(),
+            last_write: self.reported,
             ..Hints::default()
         };
         hints.after(question)
@@ -175,7 +186,11 @@ impl LeaderRoute {
         response: Result<Bytes, CallError>,
     ) -> Option<Result<Answer, Failed>> {
         let is_listed = voters.contains(&voter);
+        let mark = response.as_ref().ok().and_then(WriteMark::after::<Answer>);
         let result = self.decode(now, voter, response);
+        if let (Ok(Answer::Published { .. }), Some(mark)) = (&result, mark) {
+            self.last_write.learn(self.reported, mark);
+        }
         if matches!(result, Err(Failed::Refused(_))) && !is_listed {
             // A voter that has yielded to the cluster's voters rejects everything.
             self.leader = None;

@@ -24,6 +24,7 @@ use super::leader_route::{Failed, LeaderRoute};
 use crate::calls::CallError;
 use crate::driver::events::Marks;
 use crate::topics::Sender;
+use crate::topics::authority::last_write::LastWrite;
 use crate::topics::authority::{Answer, Item, KEYS_TOPIC, Question, SessionReport, Standing};
 
 /// How long a proposal is retried.
@@ -204,6 +205,11 @@ impl<T> Proposer<T> {
         };
         self.voters = voters;
         self.batch = batch;
+    }
+
+    /// See [`LeaderRoute::share_last_write`].
+    pub(super) fn share_last_write(&mut self, last_write: LastWrite) {
+        self.route.share_last_write(last_write);
     }
 
     /// Replaces the voters for the remaining attempts.

@@ -35,11 +35,13 @@ struct Asker<'a> {
 
 impl<'a> Asker<'a> {
     fn new(node: &'a Node, group: u32, card: &'a Card) -> Self {
+        let mut route = LeaderRoute::default();
+        route.share_last_write(node.last_write(group));
         Self {
             node,
             group,
             voters: &card.voters,
-            route: LeaderRoute::default(),
+            route,
             response: Bytes::new(),
         }
     }

@@ -2,6 +2,8 @@
 
 mod histories;
 mod refusals;
+mod reverted;
+mod writes;
 
 use std::fs;
 
@@ -68,6 +70,19 @@ impl Host {
             },
         )
         .await;
+    }
+
+    /// Returns the value of a linearizable read, or `None` if the voters do not serve one.
+    async fn try_read(&self) -> Option<Option<String>> {
+        let keys = self.node.consistent_kv().await.ok()?;
+        keys.catch_up().await.ok()?;
+        let value = keys.get("owner").map(|it| it.value.to_vec());
+        Some(value.map(|it| String::from_utf8(it).unwrap()))
+    }
+
+    async fn problem(&self) -> String {
+        let status = self.node.voter_status(self.node.name(), 0, PATIENCE).await;
+        status.and_then(|it| it.problem).unwrap_or_default()
     }
 
     async fn change(&self, change: Change) {

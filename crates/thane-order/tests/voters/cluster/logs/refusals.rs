@@ -124,7 +124,7 @@ async fn a_lone_voter_follows_a_removed_voter_only_once_it_is_adopted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_adoption_on_either_side_ends_a_stored_refusal() {
+async fn an_operator_ends_a_stored_refusal_in_either_direction() {
     for remaining in ["stale", "production"] {
         let net = Network::new(1);
         let (voters, mut c) = recover_replaced_voter(&net).await;
@@ -133,7 +133,7 @@ async fn an_adoption_on_either_side_ends_a_stored_refusal() {
         is_marked(&c).await;
 
         if remaining == "stale" {
-            c.node.adopt_logs(&[voters[0].log().await]).await.unwrap();
+            voters[0].node.surrender_log(c.log().await).await.unwrap();
         } else {
             voters[0].node.adopt_logs(&[c.log().await]).await.unwrap();
             c.stop().await;
