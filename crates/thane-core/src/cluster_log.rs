@@ -21,8 +21,6 @@ use thane_wire::wire;
 use thane_wire::wire::Most;
 
 #[doc(hidden)]
-pub use self::choices::AdoptedRecovery;
-#[doc(hidden)]
 pub use self::cover::{Cover, EntryId, GroupCover};
 #[doc(hidden)]
 pub use self::history::{HistoryRow, LogHistory, Standing, VoterList};
@@ -192,6 +190,8 @@ pub struct LogRefusal {
     pub newer_writes: u64,
     /// Whether its cluster has refused this member's log, and still has a quorum.
     pub has_quorum: bool,
+    /// Whether its log is a recovery of this member's, or an operator has adopted this member's log there.
+    pub is_successor: bool,
 }
 
 /// What a voter must know about its member's log.
@@ -211,11 +211,6 @@ pub struct LogView {
 }
 
 impl LogView {
-    /// Returns the recoveries of its own that the log has adopted, if there are any.
-    pub fn adopted_recovery(&self) -> Option<AdoptedRecovery> {
-        self.history.choices.adopted_recovery(self.log.id)
-    }
-
     /// Returns the number of writes that the voter had, and another log lacked, when they last met.
     pub fn writes_missing_in(&self, log: LogId) -> u64 {
         let writes = self.newer_writes.filter(|it| it.than == log);
@@ -252,7 +247,7 @@ pub enum LogCommand {
     Replace(Vec<LogId>),
     /// Lets the members of these logs move to this one, even voters that lose writes.
     Adopt(Vec<LogId>),
-    /// Gives up this log for one of its recoveries, whatever that lacks.
+    /// Gives up this log for another, whatever that lacks.
     Surrender(LogId),
     /// Calls the members of the [awaited](LogView::awaited) log again.
     MeetAwaited,

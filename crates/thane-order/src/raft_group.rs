@@ -110,7 +110,6 @@ pub(crate) struct RaftGroup<M: Member> {
     bound: Mutex<Option<thane::topics::cluster_log::LogId>>,
     /// A recovery on which an operator must decide, because it lacks some of this voter's writes.
     awaited: Mutex<Option<thane::topics::cluster_log::LogId>>,
-    adopted_recovery: Mutex<Option<thane::topics::cluster_log::AdoptedRecovery>>,
     lost_writes: LostWrites,
     log: Log,
     pub(crate) raft: Raft<TypeConfig, StateMachine<M>>,
@@ -252,7 +251,6 @@ impl<M: Member> RaftGroup<M> {
             extensions: Mutex::default(),
             bound: Mutex::new(crate::replaced::binding(content).map(|log| log.id)),
             awaited: Mutex::default(),
-            adopted_recovery: Mutex::default(),
             lost_writes: LostWrites::default(),
             confirmations: Confirmations::default(),
             snapshots: Snapshots::default(),

@@ -17,6 +17,7 @@ use crate::forms::{decode, encode};
 use crate::log::{COMMITTED, PURGED, VOTE};
 pub(crate) use crate::replaced::RECOVERED_TERM_MIN;
 use crate::replaced::{self, StoredLog};
+use crate::revisions::topic_floor;
 use crate::sequencer::Sequencer;
 use crate::service::{SETUP, has_members, identity, identity_row, random_disk_id};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
@@ -348,14 +349,10 @@ fn sole_voter(
         log_id: LogId::new(leader_id(term, own), index),
         payload: EntryPayload::Membership(sole_member(own, name)),
     };
-    let jump = LogCommand::Jump {
-        time: thane::Host::default().unix_ms(),
-        recoveries: term / RECOVERED_TERM_MIN,
-        adoption: 0,
-    };
+    let above = topic_floor(thane::Host::default().unix_ms(), term / RECOVERED_TERM_MIN);
     let jump = Entry {
         log_id: LogId::new(leader_id(term, own), index + 1),
-        payload: EntryPayload::Normal(Arc::new(jump)),
+        payload: EntryPayload::Normal(Arc::new(LogCommand::Jump { above })),
     };
     let append = |entry: &Entry| Write::Entry {
         group,

@@ -7,6 +7,7 @@
 //! revision stays on that scale.
 
 use thane::consistent::limits::LONG_REVISION_MIN;
+use thane::topics::limits::JUMP_UNIT;
 
 /// How far an epoch starts above the last known revision if the clock is not already ahead of that
 /// revision, in milliseconds. The gap covers commands that no member remembers.
@@ -15,6 +16,10 @@ const GAP_MS: u64 = 135_000;
 pub(crate) const GAP_MAX: u64 = GAP_MS * Scale::LONG.per_ms;
 /// A lower number does not come from a clock on either scale.
 const SHORT_REVISION_MIN: u64 = 1_000_000_000_000;
+
+/// The time in milliseconds for which a recovery adds one [`JUMP_UNIT`] to the numbers of topics. They
+/// then have 15 digits until 2039, and outrun a million messages a second.
+const JUMP_PERIOD_MS: u64 = 600_000;
 
 /// How a clock maps to revisions.
 #[derive(Debug, Clone, Copy)]
@@ -84,6 +89,14 @@ pub(crate) fn restore_floor(clock_ms: u64, current: u64, above: u64) -> u64 {
     }
 }
 
+/// Returns the number above which topics continue after a recovery. The clock and the number of
+/// recoveries keep it clear of other recoveries of the same log.
+pub(crate) const fn topic_floor(clock_ms: u64, recoveries: u64) -> u64 {
+    let periods = clock_ms.saturating_sub(Scale::SHORT.begin) / JUMP_PERIOD_MS;
+    let units = periods.saturating_add(recoveries.saturating_mul(2));
+    units.saturating_mul(JUMP_UNIT)
+}
+
 #[cfg(test)]
 mod tests {
     use super::History::{Original, Recovered};
@@ -138,6 +151,13 @@ mod tests {
         ] {
             assert_eq!(epoch_floor(NOW, known, history), floor, "{name}");
         }
+    }
+
+    #[test]
+    fn topics_jump_higher_after_a_later_recovery() {
+        let floor = topic_floor(NOW, 1);
+        assert!(floor < 10_u64.pow(15));
+        assert!(topic_floor(NOW, 2) > floor && topic_floor(NOW + JUMP_PERIOD_MS, 1) > floor);
     }
 
     #[test]

@@ -26,11 +26,6 @@ const TOPICS_MAX: usize = 8192;
 /// Maximum revision to which a leader may jump based on its clock. JavaScript loses precision above
 /// twice this value.
 pub(crate) const REVISION_JUMP_MAX: u64 = 1 << 52;
-/// The Unix time in milliseconds from which jumps are counted, the start of 2020.
-const JUMPS_BEGIN: u64 = 1_577_836_800_000;
-/// The time in milliseconds for which a jump adds one [`JUMP_UNIT`]. Numbers then have 15 digits until
-/// 2039, stay exact in JavaScript until 2105, and outrun a million messages a second.
-const JUMP_PERIOD: u64 = 600_000;
 /// Maximum number of topics in one proposal.
 pub(crate) const PROPOSAL_TOPICS_MAX: usize = 8;
 
@@ -75,8 +70,6 @@ pub(crate) struct Sequencer {
     reserved: u64,
     /// The multiple of [`JUMP_UNIT`] above which all topics continue since the last recovery, or 0.
     jump: u64,
-    /// The number of the last adoption that has caused a jump.
-    last_adoption: u64,
 }
 
 /// The version of the encoding.
@@ -124,20 +117,22 @@ impl Sequencer {
         self.jump > 0
     }
 
-    pub(crate) const fn last_adoption(&self) -> u64 {
-        self.last_adoption
-    }
-
-    /// Moves above every number that a lost log may have assigned. The clock and the number of
-    /// recoveries cover the jumps of other logs with the same origin.
-    fn jump(&mut self, time: u64, recoveries: u64) {
+    /// The highest number that a topic has reached, or would continue above.
+    fn highest(&self) -> u64 {
         let topics = self.topics.iter().filter(|(id, _)| **id != KEYS_TOPIC);
         let nexts = topics.map(|(_, (next, _))| *next);
-        let highest = nexts.fold(self.reserved.max(self.jump), u64::max);
-        let by_clock = time.saturating_sub(JUMPS_BEGIN) / JUMP_PERIOD;
-        let by_clock = by_clock.saturating_add(recoveries.saturating_mul(2));
-        let by_clock = by_clock.min(REVISION_JUMP_MAX / JUMP_UNIT);
-        self.jump = by_clock.max(highest / JUMP_UNIT + 2) * JUMP_UNIT;
+        nexts.fold(self.reserved.max(self.jump), u64::max)
+    }
+
+    /// Whether only a jump can explain that a member has this number.
+    pub(crate) fn is_overtaken_by(&self, number: u64) -> bool {
+        number <= REVISION_JUMP_MAX && number / JUMP_UNIT > self.highest() / JUMP_UNIT
+    }
+
+    /// Skips at least one [`JUMP_UNIT`], for the numbers that a lost log may have assigned.
+    fn jump(&mut self, above: u64) {
+        let highest = self.highest().max(above.min(REVISION_JUMP_MAX));
+        self.jump = (highest / JUMP_UNIT + 2) * JUMP_UNIT;
     }
 
     /// The number that follows a topic's last message. Reserved numbers do not count, because a
@@ -168,13 +163,8 @@ impl Sequencer {
                 self.keys.push((*seed, *made));
                 return (Vec::new(), Vec::new());
             }
-            LogCommand::Jump {
-                time,
-                recoveries,
-                adoption,
-            } => {
-                self.jump(*time, *recoveries);
-                self.last_adoption = self.last_adoption.max(*adoption);
+            LogCommand::Jump { above } => {
+                self.jump(*above);
                 return (Vec::new(), Vec::new());
             }
             LogCommand::Restore { .. } => return (Vec::new(), Vec::new()),
@@ -327,7 +317,6 @@ impl Sequencer {
             keys,
             reserved,
             jump,
-            last_adoption,
         } = self;
         let mut out = Vec::new();
         let mut w = Writer::rpc(&mut out);
@@ -350,7 +339,7 @@ impl Sequencer {
             w.uint(*reserved);
         }
         if version >= VERSION_WITH_JUMP {
-            w.uint(*jump).uint(*last_adoption);
+            w.uint(*jump);
         }
         out.into()
     }
@@ -373,13 +362,10 @@ impl Sequencer {
         } else {
             r.u64("taken")?.min(NUMBER_MAX)
         };
-        let (jump, last_adoption) = if version == VERSION_WITH_JUMP {
-            (
-                r.u64("jump")?.clamp(JUMP_UNIT, NUMBER_MAX),
-                r.u64("adoption")?,
-            )
+        let jump = if version == VERSION_WITH_JUMP {
+            r.u64("jump")?.clamp(JUMP_UNIT, NUMBER_MAX)
         } else {
-            (0, 0)
+            0
         };
         let topics = topics.into_iter().collect_map();
         let sessions = sessions.into_iter().collect_map();
@@ -390,7 +376,6 @@ impl Sequencer {
             keys,
             reserved,
             jump,
-            last_adoption,
         })
     }
 }
@@ -539,21 +524,14 @@ mod tests {
         assert_eq!(Sequencer::decode(&sequencer.encode()), Ok(sequencer));
     }
 
-    const fn jump_at(time: u64, recoveries: u64) -> LogCommand {
-        LogCommand::Jump {
-            time,
-            recoveries,
-            adoption: 0,
-        }
-    }
-
     #[test]
     fn after_a_jump_no_topic_repeats_a_number_that_a_lost_log_may_have_used() {
         let mut sequencer = Sequencer::default();
         apply(&mut sequencer, 1, 100, vec![proposal("a", 1, &[(7, 2)])]);
-        let older_copy = sequencer.clone();
-        let time = JUMPS_BEGIN + 5 * JUMP_PERIOD;
-        sequencer.apply(0, 2, &jump_at(time, 0));
+        let above = 3 * JUMP_UNIT;
+        assert!(sequencer.is_overtaken_by(above) && !sequencer.is_overtaken_by(1000));
+        sequencer.apply(0, 2, &LogCommand::Jump { above });
+        assert!(!sequencer.is_overtaken_by(above));
         let jump = 5 * JUMP_UNIT;
         let nexts = [7, 8, KEYS_TOPIC].map(|topic| sequencer.next_number(topic));
         assert_eq!(nexts, [jump + 3, jump + 1, 1]);
@@ -561,21 +539,15 @@ mod tests {
 
         // A clock that is behind does not matter.
         apply(&mut sequencer, 3, 100, vec![proposal("a", 2, &[(7, 1)])]);
-        sequencer.apply(0, 4, &jump_at(0, 0));
+        sequencer.apply(0, 4, &LogCommand::Jump { above: 0 });
         assert_eq!(sequencer.next_number(7), 7 * JUMP_UNIT + 4);
-
-        for later in [jump_at(time + 3 * JUMP_PERIOD, 0), jump_at(time, 2)] {
-            let mut sibling = older_copy.clone();
-            sibling.apply(0, 2, &later);
-            assert!(sibling.next_number(7) > sequencer.next_number(7));
-        }
     }
 
     #[test]
     fn the_first_state_with_a_jump_opens() {
-        const FIRST: &[u8] = b"\x07\x00\x90\x90\x90\x00\xce\x77\x35\x94\x00\x00";
+        const FIRST: &[u8] = b"\x07\x00\x90\x90\x90\x00\xce\x77\x35\x94\x00";
         let mut sequencer = Sequencer::default();
-        sequencer.apply(0, 1, &jump_at(0, 0));
+        sequencer.apply(0, 1, &LogCommand::Jump { above: 0 });
         assert_eq!(sequencer.encode(), FIRST);
         let state = crate::GroupState::decode(FIRST).unwrap();
         assert_eq!(state.sequencer, sequencer);

@@ -113,15 +113,10 @@ pub(crate) enum LogCommand {
     /// The leader's command that starts an epoch with a new capacity. Voters before [`LOG_VERSION`]
     /// 4 cannot read it.
     Resize { time: u64, own: Bytes, above: u64 },
-    /// Makes the numbers of all topics jump, because a recovery may have lost some. Voters before
+    /// Makes all topics continue above this number and their own, because a recovery may have lost
+    /// some. Voters before
     /// [`LOG_VERSION`] 6 cannot read it.
-    Jump {
-        time: u64,
-        /// A log with more recoveries jumps higher, even at the same time.
-        recoveries: u64,
-        /// The number of the adoption that has called for this jump, or 0.
-        adoption: u64,
-    },
+    Jump { above: u64 },
 }
 
 impl fmt::Display for LogCommand {
@@ -379,7 +374,7 @@ wire! {
         5 Restore { time, step },
         6 DecideLarge { time, proposals: Unbounded },
         7 Resize { time, above, own },
-        8 Jump { time, recoveries, adoption }
+        8 Jump { above }
     }
     struct Proposal { sender: Unchecked, number, is_again, items: Unbounded }
     enum VoterRequest {

@@ -16,14 +16,15 @@ pub(super) fn flags() -> FlagSet {
          refused member's log. They bring their store and topics along, including deletions, and \
          set their consistent keys aside. The command prints what it knows will be lost.\n\
          \n\
-         Voters that have a quorum and newer writes keep their log. To make them give it up for a \
-         recovered log, run this command in their cluster, with -force and the recovered log's ID.\n\
+         Voters that have a quorum and newer writes keep their log. To make them give it up, run \
+         this command in their cluster, with -force and the ID of the log that remains. That log must \
+         be a recovery of theirs, or have adopted it.\n\
          \n\
          This cannot be undone. Never adopt the log of a drill or of a copy while its agents run.",
     ))
     .flag(
         FORCE,
-        "Give up this cluster's log for the recovered log ID, with all writes that the recovered log lacks.",
+        "Reverse the direction: give up this cluster's log for log ID, and lose the writes that ID lacks.",
     )
     .mixed()
 }

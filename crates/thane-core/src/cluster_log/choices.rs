@@ -37,24 +37,13 @@ struct Adoption {
     id: AdoptionId,
 }
 
-/// Summarizes the recoveries of its own that a log has adopted.
-#[doc(hidden)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct AdoptedRecovery {
-    /// The number of the latest such adoption. It grows with each.
-    pub number: u64,
-    /// The most recoveries that any of them has had.
-    pub recoveries: u64,
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Choices {
     /// The logs whose voters may give up their writes for this log, newest first.
     adoptions: Vec<Adoption>,
     /// The adoptions of this log that have met a working quorum, and so have lapsed.
     declined: Vec<AdoptionId>,
-    /// The recovery for which an operator has given up this log.
+    /// The log for which an operator has given up this log.
     pub(crate) surrendered_to: Option<LogId>,
 }
 
@@ -72,16 +61,6 @@ impl Choices {
     pub(super) fn adoption_of(&self, log: LogId, by: LogId) -> Option<AdoptionId> {
         let adoption = self.adoptions.iter().find(|it| it.log.names(log, by))?;
         Some(adoption.id)
-    }
-
-    pub(super) fn adopted_recovery(&self, own: LogId) -> Option<AdoptedRecovery> {
-        let is_recovery =
-            |it: &&Adoption| it.log.origin == own.origin && it.log.recoveries >= own.recoveries;
-        let adopted = self.adoptions.iter().filter(is_recovery);
-        Some(AdoptedRecovery {
-            number: adopted.clone().map(|it| it.id.number).max()?,
-            recoveries: adopted.map(|it| it.log.recoveries).max()?,
-        })
     }
 
     pub(crate) fn decline(&mut self, id: AdoptionId) {

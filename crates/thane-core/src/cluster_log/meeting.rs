@@ -112,7 +112,7 @@ impl Meeting {
     }
 
     /// Like [`Meeting::is_adopted`], but a restore does not count, because a drill restores too.
-    pub(super) fn is_adopted_by_operator(&self) -> bool {
+    pub(crate) fn is_adopted_by_operator(&self) -> bool {
         let Self { own, peer, .. } = self;
         self.is_adopted() && peer.history.has_adopted(own.log.id, peer.log.id)
     }

@@ -16,6 +16,9 @@ impl Refusal {
         let name = &meeting.peer.name;
         let ours = meeting.own.log.id;
         let theirs = meeting.peer.log.id;
+        let has_adopted = meeting.own.history.has_adopted(theirs, ours);
+        // A restore does not move a voter that has newer writes.
+        let needs_adoption = meeting.newer_writes_of_peer() > 0 && !has_adopted;
 
         if meeting.is_adopted_recovery_again() {
             format!(
@@ -23,7 +26,12 @@ impl Refusal {
                  Stop it, delete order.redb from its data directory, run \
                  'thane voters adopt {theirs}' here, and start it with this cluster's -voters"
             )
-        } else if meeting.awaits_peer() {
+        } else if meeting.awaits_peer() && has_adopted && meeting.peer.lists_quorum {
+            format!(
+                "This cluster has adopted that log, but its voters still have a quorum. To make them \
+                 give up their writes, run 'thane voters adopt -force {ours}' on {name}"
+            )
+        } else if meeting.awaits_peer() && !needs_adoption {
             format!(
                 "If this cluster is that log's successor and not a drill, stop the old voters \
                  (or give a sole voter this cluster's -voters), and run 'thane join {own_addr}' on {name}"
@@ -41,6 +49,11 @@ impl Refusal {
                  'thane voters adopt {theirs}' here, as the manual's \"A refused recovery\" \
                  describes. To give up this cluster's consistent keys for that log's instead, run \
                  {surrender}"
+            )
+        } else if meeting.is_adopted_by_operator() && meeting.own.lists_quorum {
+            format!(
+                "That cluster has adopted this log, but the voters here still have a quorum. To give \
+                 up their writes, run 'thane voters adopt -force {theirs}' here"
             )
         } else if meeting.is_adopted() && meeting.peer.log.precedes(&meeting.own.log) {
             format!(

@@ -49,7 +49,7 @@ pub(super) fn routes(api: &mut Routes) {
     .query(
         "force",
         boolean(),
-        "Give up this cluster's log for that recovered log instead, with all writes that it lacks.",
+        "Give up this cluster's log for that one instead, with all writes that it lacks.",
     )
     .with(changes_voters);
 }

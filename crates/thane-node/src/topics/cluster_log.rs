@@ -5,8 +5,8 @@ pub use thane_core::cluster_log::{ClusterLog, LogId, LogRefusal};
 #[doc(hidden)]
 pub use thane_core::{
     cluster_log::{
-        AdoptedRecovery, Cover, EntryId, GroupCover, HistoryRow, LogCommand, LogHistory, LogRow,
-        LogView, Release, Standing,
+        Cover, EntryId, GroupCover, HistoryRow, LogCommand, LogHistory, LogRow, LogView, Release,
+        Standing,
     },
     topics::{NUMBER as ROW_LAYER, stored_voter_list, voter_list_key},
 };
@@ -52,25 +52,26 @@ impl Node {
             .await
     }
 
-    /// Makes this cluster give up its log for a recovery of it, even if its voters work. **The writes
-    /// that the recovered log lacks are lost.** This cannot be undone.
+    /// Makes this cluster give up its log for another, even if its voters work. **The writes that the
+    /// other log lacks are lost.** This cannot be undone.
     ///
     /// # Errors
-    /// If this member has not [refused](Node::log_refusals) such a recovery recently, or the disk
-    /// fails.
+    /// If this member has not [refused](Node::log_refusals) that log recently, if that log is no
+    /// recovery of this one and has not adopted it, or if the disk fails.
     pub async fn surrender_log(&self, to: LogId) -> Result<(), Error> {
         self.ensure_admitted()?;
-        let own = self.cluster_log().await.map(|log| log.id);
-        if own.is_none_or(|own| own.origin != to.origin || own.recoveries >= to.recoveries) {
-            return Err(Error::invalid(format!(
-                "{to} is not a recovery of this cluster's log; give the ID of the recovered log, \
-                 which 'thane doctor' shows"
-            )));
-        }
-        if self.log_refusals().await.iter().all(|it| it.log != to) {
+        let refusals = self.log_refusals().await;
+        let Some(peer) = refusals.iter().rfind(|it| it.log == to) else {
             return Err(Error::conflict(format!(
                 "this agent has not met a member of log {to} in the last five minutes; run \
                  'thane join' with the address of its voter, and try again"
+            )));
+        };
+        if !peer.is_successor {
+            return Err(Error::conflict(format!(
+                "log {to} is not a recovery of this cluster's log, and has not adopted it; first run \
+                 'thane voters adopt' on {}, as 'thane doctor' advises there",
+                peer.name
             )));
         }
         self.command_log(LogCommand::Surrender(to)).await;

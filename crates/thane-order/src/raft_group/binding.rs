@@ -92,7 +92,6 @@ async fn apply_view<M: Member>(
     }
     for group in groups {
         group.await_operator(view.awaited);
-        *lock(&group.adopted_recovery) = view.adopted_recovery();
     }
 
     if let Some(release) = view.release {

@@ -1,8 +1,8 @@
-//! Makes the numbers of topics jump after this log has adopted one of its recoveries. The members that
-//! return bring that log's higher numbers, and every member would then ignore lower ones.
+//! Makes the numbers of topics jump above those of another recovery of this log. Its members bring
+//! their messages along when they return, and every member would then ignore lower numbers.
 
 use thane::Error;
-use thane::sync::lock;
+use thane::topics::authority::{Reply, Request};
 
 use super::RaftGroup;
 use super::versions::Support;
@@ -10,28 +10,29 @@ use crate::member::Member;
 use crate::types::{JUMPS, LogCommand};
 
 impl<M: Member> RaftGroup<M> {
-    /// Returns the jump that must precede the next message, if there is one.
-    pub(super) fn due_jump(&self) -> Option<LogCommand> {
-        let adopted = (*lock(&self.adopted_recovery))?;
-        let is_due = adopted.number > self.shared.sequencer().last_adoption();
-        is_due.then(|| LogCommand::Jump {
-            time: self.member.clock(),
-            recoveries: adopted.recoveries.saturating_add(1),
-            adoption: adopted.number,
-        })
+    /// Returns the highest number that this member has, if it comes from a jump that this log has not made.
+    async fn foreign_number(&self) -> Option<u64> {
+        let log = self.member.cluster_log().await?;
+        if log.id.recoveries == 0 && log.replaces.is_empty() {
+            return None;
+        }
+        let Ok(Reply::Past(past)) = self.member.tell_topics(Request::Past(self.group)).await else {
+            return None;
+        };
+        Some(past.highest).filter(|number| self.shared.sequencer().is_overtaken_by(*number))
     }
 
-    pub(super) async fn jump_if_due(&self) -> Result<(), Error> {
-        let Some(jump) = self.due_jump() else {
+    pub(super) async fn jump_if_overtaken(&self) -> Result<(), Error> {
+        let Some(above) = self.foreign_number().await else {
             return Ok(());
         };
         match self.support_for(JUMPS).await {
             // If this fails, the next round retries.
-            Support::Complete => _ = self.write(jump).await,
+            Support::Complete => _ = self.write(LogCommand::Jump { above }).await,
             Support::Unknown => {}
             Support::MissingOn(name) => {
                 return Err(Error::unavailable(format!(
-                    "totally ordered topics cannot continue above the numbers of an adopted log, \
+                    "totally ordered topics cannot continue above the numbers of another log, \
                      because {name} runs an earlier release; upgrade it"
                 )));
             }

@@ -10,7 +10,7 @@
 //! | A voter has the write. | That voter wins the next election. This one first undoes the elections that have taken place without it. |
 //! | No voter has it, or this log has other writes in its place. | It serves again, and `thane doctor` reports the loss. |
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ pub(super) struct LostWrites {
     missing: watch::Sender<Option<WriteMark>>,
     /// The latest write that it has stopped waiting for, and when.
     given_up: Mutex<Option<(WriteMark, Instant)>>,
+    /// Whether the last search has found no voter with the write.
+    has_searched_in_vain: AtomicBool,
 }
 
 enum Finding {
@@ -93,12 +95,21 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Explains why this voter does not work, if it is waiting for a write. A follower that is behind
-    /// gets the write from its leader.
+    /// Explains why this voter does not work, if its majority is waiting for a write. A voter that is
+    /// merely behind gets the write from its next leader.
     pub(super) fn wait_for_write(&self) -> Option<String> {
-        let leads = self.with_metrics(|metrics| self.leads(metrics));
-        self.missing_write()
-            .filter(|_| leads || !self.has_leader())?;
+        self.missing_write()?;
+        let metrics = self.metrics();
+        let (reached, voters) = self.reached(&metrics);
+        let is_stuck = self.leads(&metrics) || !self.has_leader() && reached > voters / 2;
+        if !is_stuck
+            || !self
+                .lost_writes
+                .has_searched_in_vain
+                .load(Ordering::Relaxed)
+        {
+            return None;
+        }
         Some(
             "a member knows of an acknowledged write that it lacks, so a voter's disk was reverted. \
              Start the other voters. If they are lost, run 'thane voters recover'"
@@ -153,7 +164,8 @@ impl<M: Member> RaftGroup<M> {
         let committed = self.log.committed();
         let has_passed =
             |entry: LogId| entry.leader_id.term > write.term || entry.index >= write.index;
-        if !leads && self.has_leader() && !committed.is_some_and(has_passed) {
+        let is_behind = !leads && self.has_leader() && !committed.is_some_and(has_passed);
+        if is_behind || !self.is_voter(&metrics) {
             return Finding::Undecided;
         }
 
@@ -163,6 +175,11 @@ impl<M: Member> RaftGroup<M> {
         let others = self.others(&metrics);
         let request = VoterRequest::HasWrite(write);
         let responses = join_all(others.iter().map(|(_, name)| self.ask(name, &request))).await;
+        let is_in_vain = !responses.contains(&Some(true));
+        self.lost_writes
+            .has_searched_in_vain
+            .store(is_in_vain, Ordering::Relaxed);
+
         let mut is_complete = true;
         for ((disk, name), response) in others.iter().zip(responses) {
             match response {

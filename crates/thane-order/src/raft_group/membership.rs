@@ -535,7 +535,7 @@ impl<M: Member> RaftGroup<M> {
         self.announce_voters(metrics, &voters).await?;
         self.finish_joint_consensus(metrics).await?;
         // A voter that needs an operator must not hold up the others.
-        let mut result = self.jump_if_due().await;
+        let mut result = self.jump_if_overtaken().await;
         for (disk, name) in unreachable {
             let replaced = self.replace_lost_disk(disk, &name).await;
             result = result.and(replaced);

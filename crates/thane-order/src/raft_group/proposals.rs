@@ -161,7 +161,7 @@ impl<M: Member> RaftGroup<M> {
             } else if proposal.has_commands() {
                 self.cannot_decide()
             } else {
-                self.due_jump().map(|_| Answer::Led(None))
+                None
             }
         })
     }

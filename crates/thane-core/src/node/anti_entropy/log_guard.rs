@@ -442,6 +442,7 @@ impl Node {
                 log: peer.log.id,
                 newer_writes: 0,
                 has_quorum: false,
+                is_successor: false,
             });
         }
         Err(Veto::new(reason))

@@ -5,12 +5,13 @@ use super::cluster::{AGENTS, Cluster};
 use crate::{chaos::network, herd::name, order::retry};
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
+use thane_wire::rpc::{AdoptLog, VoterState};
 use tokio::time::sleep;
 use xtask_workload::{
     agents::Agent,
     client::{Client, create_everywhere},
     history::{Consistency, Entrance},
-    voters::commit_in_every_group,
+    voters::{commit_in_every_group, status},
 };
 
 /// The words with which an agent refuses a member of another Raft log.
@@ -42,7 +43,7 @@ pub(super) async fn lose_majority(
 }
 
 /// Follows the manual's procedure for a lost majority. A lost voter that still has its old log must
-/// step aside.
+/// step aside, or wait for an adoption.
 pub(super) async fn recover_from(
     cluster: &mut Cluster,
     survivor: usize,
@@ -55,9 +56,30 @@ pub(super) async fn recover_from(
     cluster.settle().await?;
     for &voter in lost {
         cluster.restart(voter)?;
+        retry(|| follow_recovery(&cluster.agents[voter], &cluster.agents[survivor])).await?;
         cluster.add_voter(voter).await?;
     }
     cluster.delete_replaced();
+    Ok(())
+}
+
+/// Fails until a former voter has moved. It may have died with a write that was never acknowledged, and
+/// then names the adoption that it waits for.
+async fn follow_recovery(former: &Agent, survivor: &Agent) -> Result<()> {
+    let voters = status(former).await?;
+    let advised = voters.iter().find_map(|voter| {
+        let command = voter.problem.strip_suffix("' on the recovered voter")?;
+        command.rsplit(' ').next()
+    });
+    if let Some(log) = advised {
+        survivor
+            .link()
+            .await?
+            .call(&AdoptLog::new(log, false))
+            .await?;
+    }
+    let has_leader = voters.iter().any(|it| it.state == VoterState::Leads);
+    ensure!(has_leader, "the former voter has not moved: {voters:?}");
     Ok(())
 }
 

@@ -173,6 +173,7 @@ impl Node {
             log: peer.log.id,
             newer_writes: meeting.newer_writes_of_peer(),
             has_quorum: peer.lists_quorum && meeting.is_refused_by_source(),
+            is_successor: meeting.is_recovery() || meeting.is_adopted_by_operator(),
         });
 
         let state = &mut self.cx.log;

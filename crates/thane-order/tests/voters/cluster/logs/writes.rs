@@ -283,22 +283,32 @@ async fn ordered_topics_reuse_no_number_after_a_recovery() {
 #[tokio::test(start_paused = true)]
 async fn ordered_topics_continue_above_the_numbers_of_an_adopted_recovery() {
     let net = Network::new(1);
-    let [a, b, c, m] = recover_cut_off_voter(&net).await;
-    for (host, text) in [(&a, "production"), (&c, "recovered")] {
-        let topic = host.node.create_topic("ledger", [("order", "total")]);
-        topic.await.unwrap();
-        allow_for_log_ids().await;
-        host.node.topic("ledger").publish(text).await.unwrap();
-    }
-    let highest = messages(&c.node, "ledger", 1).await[0].0;
-
-    a.node.adopt_logs(&[c.log().await]).await.unwrap();
+    let [a, b, c] = start(&net, VOTERS).await;
+    let ordered = [("order", "total")];
+    a.node.create_topic("ledger", ordered).await.unwrap();
+    a.mark("old").await;
+    a.node.topic("ledger").publish("old").await.unwrap();
     c.stop().await;
+    a.mark("newer").await;
+    recover(&net.data_dir("c"), "c", false).unwrap();
+    let c = Host::start(&net, "c", &["c"], &[]).await;
+    c.mark("stale").await;
+    let recovered = c.node.topic("ledger").publish("recovered").await.unwrap();
+    allow_for_side_effects().await;
+
+    c.node.join(["a"]).await.unwrap_err();
+    allow_for_log_ids().await;
+    let production = a.log().await;
+    c.node.surrender_log(production).await.unwrap_err();
+    a.node.adopt_logs(&[c.log().await]).await.unwrap();
+    allow_for_log_ids().await;
+    c.node.surrender_log(production).await.unwrap();
+    c.reads("newer").await;
     allow_for_log_ids().await;
     let next = b.node.topic("ledger").publish("next").await.unwrap().first;
-    assert!(next > highest, "{next} after {highest}");
-    assert_eq!(
-        messages(&m.node, "ledger", 2).await[1],
-        (next, "next".into())
-    );
+    assert!(next > recovered.first, "{next} after {recovered:?}");
+    for host in [&a, &c] {
+        let read = messages(&host.node, "ledger", 3).await;
+        assert_eq!(read[2], (next, "next".into()));
+    }
 }
