@@ -6,6 +6,8 @@ pub mod cells;
 pub(crate) mod command;
 pub mod consistent;
 pub mod failures;
+#[doc(hidden)]
+pub mod handover;
 pub mod kv;
 pub(crate) mod link;
 pub mod operator;

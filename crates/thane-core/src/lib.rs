@@ -85,6 +85,7 @@
 //! | [`services`] | a catalog in which each member lists its services |
 //! | [`cells`] | links between the cells of a fleet |
 //! | [`failures`] | members that failed before this node started |
+//! | [`handover`] | passes a stopping member's data on to another member |
 //! | [`operator`] | policies, tokens and revocations that an operator has signed |
 //! | [`calls`] | remote procedure calls between applications |
 //! | [`consistent`] | consistent keys, sessions and locks; driven by the voters' Raft log, not by the node |
@@ -142,7 +143,9 @@ pub use context::LifeState;
 pub use gossip::nonces::{Entropy, KeyUse};
 pub use input::{Answer, ExtendedInput, Input};
 #[cfg(feature = "layers")]
-pub use layers::{calls, cells, consistent, failures, kv, operator, services, stop, topics};
+pub use layers::{
+    calls, cells, consistent, failures, handover, kv, operator, services, stop, topics,
+};
 pub use membership::capabilities::Capabilities;
 #[doc(hidden)]
 pub use membership::cell::{CELL_TAG, CELLS_MAX, Cell, CellError, GATEWAY_TAG};

@@ -14,6 +14,8 @@
 //! * No writer is ever forgotten, so nothing depends on how long a member was away. Writes name the
 //!   writes that they replaced (`lineage`), and deleted counters leave resets (`counters`).
 //! * A replica knows whether it is loading, current or stale.
+//! * A writer waits once it is far ahead of its peers (`pace`), and a stopping member passes its
+//!   replica on (`handover`).
 //! * With storage, replicas survive restarts (`persistence`).
 //!
 //! Applications write with [commands](command), and read through a [`View`].
@@ -28,6 +30,7 @@ mod entry;
 mod execute;
 #[cfg(test)]
 mod golden;
+mod handover;
 mod hash_tree;
 mod identity;
 pub(crate) mod key_table;
@@ -35,6 +38,7 @@ pub mod limits;
 mod lineage;
 pub(crate) mod messages;
 mod overflow;
+mod pace;
 mod packed_counter;
 mod persistence;
 pub(crate) mod replica;
@@ -73,7 +77,7 @@ pub use crate::compat::v0_1_1::SET_ASIDE_PREFIX;
 pub use crate::compat::v0_1_2::expect_join;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::layers::command::execute_any;
-use crate::layers::replication::PeerState;
+use crate::layers::replication::{Custody, PeerState};
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 18;
@@ -90,6 +94,7 @@ mod timer {
     pub(super) const IDENTITY: u64 = EXPIRY + 1;
     pub(super) const FRESHNESS: u64 = EXPIRY + 2;
     pub(super) const DEFERRAL: u64 = EXPIRY + 3;
+    pub(super) const PACE: u64 = EXPIRY + 4;
 }
 
 /// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
@@ -182,19 +187,51 @@ impl Kv {
         self.replica.planted_bug = Some(bug);
     }
 
-    /// Runs a closure on the replica, and persists its changes.
+    /// Runs a command of the application, which makes this member responsible for its changes.
     fn with<R>(
         &mut self,
         cx: &mut LayerContext<'_>,
         run: impl FnOnce(&mut Replica, &mut LayerContext<'_>, &mut Contents) -> R,
     ) -> R {
+        self.change(cx, Custody::count_own, run)
+    }
+
+    /// Handles any other input.
+    fn react<R>(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        run: impl FnOnce(&mut Replica, &mut LayerContext<'_>, &mut Contents) -> R,
+    ) -> R {
+        self.change(cx, Custody::count_taken, run)
+    }
+
+    /// Runs a closure on the replica, and then counts and persists its changes.
+    fn change<R>(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        count: fn(&mut Custody, u64),
+        run: impl FnOnce(&mut Replica, &mut LayerContext<'_>, &mut Contents) -> R,
+    ) -> R {
         let contents = &mut self.view.change();
         contents.now = cx.now();
+        let applied = |cx: &mut LayerContext<'_>| {
+            cx.counters().kv_changes_taken + cx.counters().kv_changes_caught_up
+        };
+        let before = (self.replica.digests(contents), applied(cx), contents.len());
         let result = run(&mut self.replica, cx, contents);
+        if self.replica.digests(contents) != before.0 {
+            // The counters leave out restored backups, and deletions that a comparison brings.
+            let keys = contents.len().abs_diff(before.2) as u64;
+            let changes = (applied(cx) - before.1).max(keys).max(1);
+            count(self.replica.custody(), changes);
+        }
         self.replica.correct_counters(cx, contents);
         self.replica.delete_obsolete_resets(cx, contents);
         contents.epoch = self.replica.epoch;
         self.replica.persist(cx, contents);
+        self.replica.review_pace(cx, contents);
+        self.view
+            .set_ahead(self.replica.anti_entropy.pace.must_wait);
         self.replica
             .judge
             .review_comparisons(cx, self.replica.judged());
@@ -220,21 +257,23 @@ impl Layer for Kv {
         _from: SocketAddr,
         message: &[u8],
     ) -> Heard {
-        self.with(cx, |replica, cx, contents| {
+        self.react(cx, |replica, cx, contents| {
             replica.on_packet(cx, contents, message)
         })
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
-        self.with(cx, |replica, cx, contents| {
+        self.react(cx, |replica, cx, contents| {
             replica.exchange(cx, contents, heard)
         })
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
-        self.with(cx, |replica, cx, contents| match timer {
+        self.react(cx, |replica, cx, contents| match timer {
             timer::ROUND => replica.round(cx),
             timer::DISK => replica.persistence.journal.retry(),
+            // Every input reviews the pace.
+            timer::PACE => {}
             timer::DEFERRAL => replica.persistence.stop_deferring(),
             timer::IDENTITY => replica.request_fingerprints(cx, contents),
             timer::FRESHNESS => replica.freshness_round(cx, contents),
@@ -257,7 +296,7 @@ impl Layer for Kv {
         _record: u64,
         result: Result<(), String>,
     ) {
-        self.with(cx, |replica, cx, _| {
+        self.react(cx, |replica, cx, _| {
             replica.on_persisted(cx, result.map_err(Error::internal));
         });
         self.replica.wake_sessions(cx, &self.view.read());
@@ -275,7 +314,7 @@ impl Layer for Kv {
     }
 
     fn stopping(&mut self, cx: &mut LayerContext<'_>) {
-        self.with(cx, |replica, _, _| replica.persistence.stop_deferring());
+        self.react(cx, |replica, _, _| replica.persistence.stop_deferring());
     }
 
     fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
@@ -285,7 +324,7 @@ impl Layer for Kv {
     }
 
     fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, event: Talk<'_>) {
-        self.with(cx, |replica, cx, contents| {
+        self.react(cx, |replica, cx, contents| {
             replica.imports.begin_message(stream);
             replica.on_stream(cx, contents, stream, &event);
             replica.gossip_imports(cx);

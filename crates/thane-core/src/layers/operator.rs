@@ -22,6 +22,7 @@
 pub mod command;
 mod contents;
 mod forgotten;
+mod handover;
 mod messages;
 mod persistence;
 mod replica;

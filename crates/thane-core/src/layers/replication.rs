@@ -3,9 +3,10 @@
 //!
 //! Updates spread by gossip ([`Rumors`]), anti-entropy repairs what gossip missed ([`Comparisons`],
 //! [`Message`]), a [`Judge`] decides how fresh a replica is, and changes are written to disk
-//! ([`Journal`]). Each layer decides what to compare and how to merge it.
+//! ([`Journal`]). A [`Custody`] tracks which of them a peer has confirmed. Each layer decides what to compare and how to merge it.
 
 mod comparisons;
+mod custody;
 mod freshness;
 mod journal;
 mod message;
@@ -14,6 +15,7 @@ mod rumors;
 mod schedule;
 
 pub(crate) use self::comparisons::{Comparisons, Incoming, respond};
+pub(crate) use self::custody::{Custodian, Custody, Durability, HANDOVER_LAYER, Mark};
 pub(crate) use self::freshness::{
     Behind, Judge, Judged, PeerState, Published, Quorum, Verdict, has_majority,
 };

@@ -35,6 +35,7 @@ mod generations;
 #[cfg(test)]
 mod golden;
 mod gossip;
+mod handover;
 pub mod keys;
 pub mod limits;
 mod log;
@@ -107,7 +108,7 @@ use crate::cluster_log::{ClusterLog, VoterList};
 pub use crate::compat::v0_1_2::TRACK_FRESHNESS;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::layers::command::execute_any;
-use crate::layers::replication::{AntiEntropySchedule, Judge, Rumors};
+use crate::layers::replication::{AntiEntropySchedule, Custody, Judge, Rumors};
 pub use crate::layers::stop;
 use crate::layers::stop::Rule;
 use crate::util::time::{Time, milliseconds};
@@ -158,6 +159,9 @@ pub struct Topics {
     fetches: BTreeMap<StreamId, BatchId>,
     budget: Budget,
     schedule: AntiEntropySchedule,
+    custody: Custody,
+    /// Set during a handover.
+    owed: Option<handover::Owed>,
     /// Batches whose topic or publisher key is not known yet, each with the member that sent it and
     /// its hop count.
     unresolved: VecDeque<(Time, Arc<MessageBatch>, String, u32)>,

@@ -5,6 +5,7 @@ use crate::layer::Layer;
 use crate::layers::calls::{self, Calls};
 use crate::layers::cells::Cells;
 use crate::layers::failures::{self, Failures};
+use crate::layers::handover::{self, Handover};
 use crate::layers::kv::{self, Kv};
 use crate::layers::operator::{self, Operator};
 use crate::layers::services::{self, Services};
@@ -21,7 +22,7 @@ pub(super) fn is_enabled(number: u8, config: &Config) -> bool {
         kv::NUMBER => config.kv,
         kv::SHARED_NUMBER => config.cell.is_some(),
         kv::SYSTEM_NUMBER if config.services => true,
-        kv::SYSTEM_NUMBER | operator::NUMBER | failures::NUMBER => {
+        kv::SYSTEM_NUMBER | operator::NUMBER | failures::NUMBER | handover::NUMBER => {
             config.abilities.has(Capabilities::layer(number))
         }
         services::NUMBER => config.services,
@@ -39,7 +40,7 @@ pub(super) fn add(
     config: &Config,
     mut taken: Capabilities,
 ) -> Result<Capabilities, Vec<ConfigError>> {
-    let built_in: [(u8, Constructor); 7] = [
+    let built_in: [(u8, Constructor); 8] = [
         (topics::NUMBER, || Box::new(Topics::default())),
         (kv::NUMBER, || Box::new(Kv::default())),
         (kv::SHARED_NUMBER, || Box::new(Kv::shared())),
@@ -47,6 +48,7 @@ pub(super) fn add(
         (services::NUMBER, || Box::new(Services::default())),
         (operator::NUMBER, || Box::new(Operator::default())),
         (failures::NUMBER, || Box::new(Failures::default())),
+        (handover::NUMBER, || Box::new(Handover::default())),
     ];
     for (number, create) in built_in {
         if is_enabled(number, config) && !taken.has(Capabilities::layer(number)) {

@@ -9,6 +9,7 @@ use super::built_in::is_enabled;
 use crate::api::identity::Mode;
 use crate::config::Config;
 use crate::input::{Answer, ExtendedInput, IdentityInput, Input};
+use crate::layers::handover;
 use crate::layers::kv::{self, command::KvCommand};
 use crate::layers::operator::{self, command::OperatorCommand};
 use crate::layers::services::{self, command::ServicesCommand};
@@ -50,6 +51,7 @@ pub struct Startup {
     /// See [`ExtendedInput::LimitTopicMemory`]. The limit already applies while rows are restored.
     pub topic_memory: Option<u64>,
     layers: Vec<u8>,
+    hands_over: bool,
     unix_ms: u64,
     /// The Unix time of [`Time::ZERO`], in milliseconds.
     epoch: u64,
@@ -87,6 +89,7 @@ impl Startup {
             skips_earlier_events: false,
             topic_memory: None,
             layers,
+            hands_over: is_enabled(handover::NUMBER, config),
             unix_ms,
             epoch: unix_ms.saturating_sub(milliseconds(now.since_start())),
             key_seed: Seed(key_seed),
@@ -135,6 +138,13 @@ impl Startup {
             }
         }
 
+        if self.hands_over
+            && let Some(rows) = read(handover::NUMBER, &[]).map_err(StartupError::Layer)?
+        {
+            let layer = handover::NUMBER;
+            let command = handover::Command::Restore { rows }.encode();
+            send(Input::Layer { layer, command })?;
+        }
         if let Some((identity, mode)) = self.identity {
             send(Input::Identity(IdentityInput::Start { identity, mode }))?;
         }

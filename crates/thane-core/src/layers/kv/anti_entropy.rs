@@ -7,8 +7,10 @@
 use std::time::Duration;
 
 use super::contents::Contents;
+use super::handover::Handover;
 use super::hash_tree::HashRange;
 use super::messages::{Digests, Message, Part};
+use super::pace::Pace;
 use super::replica::Replica;
 use super::session::Purpose;
 use super::shared::Scope;
@@ -44,6 +46,8 @@ pub(super) struct AntiEntropy {
     /// Whether this replica has [taken over](Replica::takes_over) a peer's session since it last
     /// completed one.
     pub(super) has_taken_over: bool,
+    pub(super) handover: Handover,
+    pub(super) pace: Pace,
 }
 
 impl AntiEntropy {
@@ -154,6 +158,7 @@ impl Replica {
         to: &str,
     ) {
         self.identity.digests_sent();
+        self.custody().digests_sent(cx.now());
         let mut request = Message::of(cx, &Part::Compare(self.digests(contents)));
         if let Some(sample) = self.identity.sample(cx) {
             request.push(&sample);
@@ -180,8 +185,7 @@ impl Replica {
         let by = peer.name;
         let ours = self.digests(contents);
         let result = if theirs == ours {
-            self.identity.digests_sent();
-            self.digests_matched(cx, peer);
+            self.has_same_digests(cx, peer);
             Part::Same
         } else if theirs == Digests::default() {
             // The peer is empty, and copies everything at its own pace.
@@ -205,8 +209,22 @@ impl Replica {
         reply.send(cx, by);
     }
 
-    /// Records that another replica has the same digests.
+    /// Handles a request for a comparison that has this replica's current digests.
+    fn has_same_digests(&mut self, cx: &LayerContext<'_>, peer: &Peer<'_>) {
+        self.identity.digests_sent();
+        let mark = self.custody().mark();
+        self.custody().confirm(peer.name, mark);
+        self.record_match(cx, peer);
+    }
+
+    /// Handles a peer's response that it has the digests that this replica has sent.
     pub(super) fn digests_matched(&mut self, cx: &LayerContext<'_>, peer: &Peer<'_>) {
+        self.custody().digests_confirmed(peer.name);
+        self.record_match(cx, peer);
+    }
+
+    fn record_match(&mut self, cx: &LayerContext<'_>, peer: &Peer<'_>) {
+        self.anti_entropy.handover.matched(peer.name);
         self.judge.compared(peer.name, peer.state);
         self.comparisons.schedule.matched();
         self.anti_entropy.differs = None;
@@ -232,8 +250,7 @@ impl Replica {
             match parts.first()? {
                 Part::Compare(_) if self.has_mismatches(&parts, &mut extra) => Part::Differ(ours),
                 Part::Compare(theirs) if *theirs == ours => {
-                    self.identity.digests_sent();
-                    self.digests_matched(cx, &peer);
+                    self.has_same_digests(cx, &peer);
                     Part::Same
                 }
                 Part::Compare(_) => Part::Differ(ours),
@@ -249,6 +266,7 @@ impl Replica {
             }
         } else {
             self.identity.digests_sent();
+            self.custody().digests_sent(cx.now());
             extra = self.identity.sample(cx);
             Part::Compare(self.digests(contents))
         };

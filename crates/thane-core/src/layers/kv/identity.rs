@@ -556,6 +556,8 @@ impl Replica {
                 replaced.push(write);
             }
         }
+        self.count_written(cx.now(), &change, &replaced);
+        self.anti_entropy.handover.has_deleted |= change.write.is_none();
         if let Some(reused) = &mut self.identity.reused {
             reused.author.replaced(&change.replaces);
         }

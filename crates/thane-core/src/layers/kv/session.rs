@@ -39,8 +39,9 @@ use crate::api::output::StreamId;
 use crate::compat::v0_1_1::keeps_writers;
 use crate::compat::v0_1_1::{Branches, reported_branches};
 use crate::layer::{LayerContext, Talk};
-use crate::layers::replication::{Incoming, PeerState, respond};
+use crate::layers::replication::{Incoming, Mark, PeerState, respond};
 use crate::util::interval_set::{GAPS_MAX, IntervalSet};
+use crate::util::time::Time;
 
 /// If a range has more keys than this and the peer has few of them, both sides descend further in
 /// the hash tree first.
@@ -108,6 +109,10 @@ pub(super) struct Session {
     is_paused: bool,
     /// The peer's state at its first reply.
     peer_state: Option<PeerState>,
+    /// This replica's position at the start, if the peer has all of that by the end.
+    covers: Option<Mark>,
+    /// For an [offer](super::handover): when it began, and the size of the unconfirmed writes then.
+    offer: Option<(Time, u64)>,
 }
 
 impl Replica {
@@ -192,20 +197,88 @@ impl Replica {
         cx: &mut LayerContext<'_>,
         contents: &Contents,
         with: &str,
-        mut first: Message,
+        first: Message,
         pending: VecDeque<Step>,
         purpose: Purpose,
     ) {
-        let mut session = Session {
+        let session = Session {
             with: with.into(),
             purpose,
             pending,
             ..Session::default()
         };
+        self.begin(cx, contents, first, session);
+    }
+
+    /// Opens a session that ends only once the peer has every write. It names no count of keys, so
+    /// the peer neither defers it nor replaces it with its own.
+    pub(super) fn open_offer(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, to: &str) {
+        let mut first = Message::new(cx);
+        if self.anti_entropy.is_new() {
+            first.push(&Part::VersionVectorHashes(self.seen.short_sums()));
+        }
+        let session = Session {
+            with: to.into(),
+            pending: [Step::Descend(HashRange::ALL)].into(),
+            offer: Some((cx.now(), self.custody().unconfirmed_bytes())),
+            ..Session::default()
+        };
+        self.begin(cx, contents, first, session);
+    }
+
+    fn begin(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        mut first: Message,
+        mut session: Session,
+    ) {
+        session.covers = Some(self.custody().mark());
         session.write_next(cx, contents, &mut first);
         self.report_state(&mut first);
+        let with = Arc::clone(&session.with);
         self.comparisons
-            .open(cx, with, &first.into_bytes(), session);
+            .open(cx, &with, &first.into_bytes(), session);
+    }
+
+    /// The offers in progress, each with its peer.
+    pub(super) fn offers(&self) -> impl Iterator<Item = (StreamId, &Arc<str>)> {
+        let sessions = self.comparisons.sessions.iter();
+        sessions.filter_map(|(stream, it)| it.offer.map(|_| (*stream, &it.with)))
+    }
+
+    pub(super) fn close_offers(&mut self, cx: &mut LayerContext<'_>) {
+        let sessions = &mut self.comparisons.sessions;
+        for (stream, _) in sessions.extract_if(.., |_, it| it.offer.is_some()) {
+            cx.close(stream);
+        }
+    }
+
+    /// Reports a reply to an offer.
+    fn offer_advanced(&mut self, now: Time, session: &Session, made_progress: bool) {
+        self.anti_entropy.pace.heard(now);
+        if let Some(offer) = self.custody().offer_to(&session.with) {
+            // The writes of the next message have left the list by the time of its reply.
+            let sends = |step: &Step| matches!(step, Step::Send(_) | Step::SendOrOffer(_));
+            let is_sending = session.pending.iter().any(sends);
+            offer.steps += u64::from(made_progress || is_sending);
+            offer.is_needed |= is_sending;
+        }
+    }
+
+    /// Records that a completed session has left its peer with this replica's writes.
+    fn take_receipt(&mut self, cx: &mut LayerContext<'_>, session: &Session) {
+        let Some(mark) = session.covers else { return };
+        self.custody().confirm(&session.with, mark);
+        if let Some((began, bytes)) = session.offer {
+            let (peer, now) = (&session.with, cx.now());
+            self.anti_entropy.handover.delivered(peer, now);
+            self.anti_entropy.pace.heard(now);
+            self.anti_entropy
+                .pace
+                .confirmed(Arc::clone(peer), bytes, began, now);
+            self.close_offers(cx);
+        }
     }
 
     /// Prevents running sessions from merging version vectors, after the replica was rolled back.
@@ -271,6 +344,11 @@ impl Replica {
             session.peer_state = Some(self.judge.sender_state(&session.with, &parts));
             session.branches = reported_branches(&parts);
             self.judge.copy_began();
+        }
+        // A peer that is catching up says nothing about how fast this member may write.
+        let measures_pace = session.offer.is_some() && !self.custody().is_stopping();
+        if measures_pace && session.peer_state == Some(PeerState::Behind) {
+            return None;
         }
         let before = contents.digest();
         let left = session.wanted.len() + session.pending.len();
@@ -338,11 +416,14 @@ impl Replica {
                 // sent now. A replica that is catching up must send everything now, because only
                 // the peer's reply shows whether a write was deleted.
                 Part::Copy { from, until } if from <= until => {
-                    let most = if self.judge.is_settled() {
+                    let most = if self.judge.is_settled() && session.offer.is_none() {
                         SENT_KEYS_MAX
                     } else {
                         usize::MAX
                     };
+                    if contents.within(from..=until).nth(SENT_KEYS_MAX).is_some() {
+                        session.covers.take_if(|_| most == SENT_KEYS_MAX);
+                    }
                     let keys = contents.within(from..=until).take(most);
                     session
                         .pending
@@ -371,6 +452,9 @@ impl Replica {
             || session.to_come < to_come
             || session.overflow > overflow
             || session.counts_slice_round();
+        if session.offer.is_some() {
+            self.offer_advanced(cx.now(), &session, made_progress);
+        }
         session.stalled_replies = if made_progress {
             0
         } else {
@@ -410,6 +494,7 @@ impl Replica {
         if session.purpose != Purpose::All {
             return;
         }
+        self.take_receipt(cx, &session);
         self.anti_entropy.has_taken_over = false;
         self.judge.compared(
             &session.with,
@@ -448,10 +533,11 @@ impl Replica {
 
     // ---- the side that replies ----
 
-    /// Whether to end a peer's session for the sake of a slow line. Another cell may have no other
-    /// source.
+    /// Whether to end a peer's session for the sake of a slow line or a handover. Another cell may
+    /// have no other source.
     fn is_sparing_line(&self, cx: &mut LayerContext<'_>, stream: StreamId) -> bool {
-        cx.is_serving_earlier_peer(stream) && !self.imports.is_from_other_cell(stream)
+        (self.is_handing_over(cx) || cx.is_serving_earlier_peer(stream))
+            && !self.imports.is_from_other_cell(stream)
     }
 
     /// Replies to a request. Returns `None` to close the session.

@@ -176,7 +176,7 @@ impl Kv {
     /// Records that a replica in the given cell has the same contents.
     pub(crate) fn caught_up(&mut self, cx: &mut LayerContext<'_>, cell: &str) {
         self.replica.anti_entropy.complete();
-        self.with(cx, |replica, _, _| {
+        self.react(cx, |replica, _, _| {
             replica.judge.compared(cell, PeerState::Current);
         });
     }
@@ -205,14 +205,14 @@ impl Kv {
     /// Takes over a stream to another cell, and opens a session on it.
     pub(crate) fn open_session(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, cell: &str) {
         self.accept_session(cx, stream);
-        self.with(cx, |replica, cx, contents| {
+        self.react(cx, |replica, cx, contents| {
             replica.begin_session_on(cx, contents, stream, cell);
         });
     }
 
     /// Deletes a directory key.
     pub(crate) fn delete(&mut self, cx: &mut LayerContext<'_>, key: &str) {
-        self.with(cx, |replica, cx, contents| {
+        self.react(cx, |replica, cx, contents| {
             replica.perform(cx, contents, key, Action::Delete, None);
         });
     }
@@ -225,7 +225,7 @@ impl Kv {
         value: Bytes,
         lasts: Duration,
     ) {
-        self.with(cx, |replica, cx, contents| {
+        self.react(cx, |replica, cx, contents| {
             replica.perform(cx, contents, key, Action::Put(value), Some(lasts));
         });
     }

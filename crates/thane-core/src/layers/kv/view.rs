@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -28,6 +28,7 @@ const BATCH_MAX: usize = 256;
 pub struct View {
     contents: Arc<RwLock<Contents>>,
     freshness: Published,
+    is_ahead: Arc<AtomicBool>,
     /// Whether the shared store's directory lists the whole fleet. The cells layer decides that.
     pub(crate) has_directory: Arc<AtomicBool>,
 }
@@ -57,6 +58,16 @@ impl View {
         if self.freshness.set(verdict) {
             contents.watches.wake_all();
         }
+    }
+
+    /// Whether writers should wait, because this member is far ahead of its fastest peer.
+    #[doc(hidden)]
+    pub fn is_ahead(&self) -> bool {
+        self.is_ahead.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_ahead(&self, is_ahead: bool) {
+        self.is_ahead.store(is_ahead, Ordering::Relaxed);
     }
 
     /// The value of a key.

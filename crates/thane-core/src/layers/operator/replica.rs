@@ -20,7 +20,9 @@ use crate::api::output::StreamId;
 use crate::layer::{Heard, LayerContext, Talk};
 use crate::layers::calls::Patience;
 use crate::layers::cells::{self, RecordsDuty};
-use crate::layers::replication::{AntiEntropySchedule, Behind, Judge, Judged, PeerState, Verdict};
+use crate::layers::replication::{
+    AntiEntropySchedule, Behind, Custody, Judge, Judged, Mark, PeerState, Verdict,
+};
 use crate::trust::directory;
 use crate::trust::record::{Record, kind};
 use crate::trust::signature::PublicKey;
@@ -80,7 +82,8 @@ pub(super) struct Replica {
     pub(super) view: View,
     pub(super) persistence: Persistence,
     judge: Judge,
-    schedule: AntiEntropySchedule,
+    pub(super) schedule: AntiEntropySchedule,
+    pub(super) custody: Custody,
     /// The session that this member has started. There is at most one, so a newcomer copies each
     /// record only once.
     running: Option<Running>,
@@ -99,6 +102,8 @@ struct Running {
     stream: StreamId,
     peer: Arc<str>,
     session: Session,
+    /// The position of this replica at the start.
+    mark: Mark,
 }
 
 /// The state of reconciliation with other cells.
@@ -232,6 +237,7 @@ impl Replica {
         match merged {
             Merged::New => {
                 tally.new += 1;
+                self.custody.count_taken(1);
                 self.persistence.record_changed(record);
                 self.schedule.restart(cx);
             }
@@ -400,6 +406,7 @@ impl Replica {
             .has_digest(&summary.current.unwrap_or(summary.digest));
         if is_same {
             self.judge.compared(&summary.member, state);
+            self.custody.confirm(&summary.member, self.custody.mark());
         }
         is_same
     }
@@ -454,10 +461,24 @@ impl Replica {
                     stream,
                     peer: Arc::clone(peer),
                     session,
+                    mark: self.custody.mark(),
                 });
                 _ = cx.set_timer(timer::SESSION, SESSION_MAX);
             }
             Err(_unknown_member) => self.schedule.extend(cx),
+        }
+    }
+
+    /// Starts a session with the receiver of a handover, in place of a session with any other peer.
+    pub(super) fn pursue_offer(&mut self, cx: &mut LayerContext<'_>) {
+        let offer = self.custody.offer.as_ref().filter(|it| !it.is_delivered);
+        let Some(peer) = offer.map(|offer| Arc::clone(&offer.peer)) else {
+            return;
+        };
+        if self.running.as_ref().is_none_or(|it| it.peer != peer) {
+            self.next_peer = None;
+            self.end_session(cx);
+            self.begin_session(cx, &peer);
         }
     }
 
@@ -536,6 +557,7 @@ impl Replica {
             stream,
             peer,
             session,
+            mark,
         }) = &mut self.running
         else {
             return Ok(());
@@ -544,6 +566,17 @@ impl Replica {
         let continues = request
             .as_ref()
             .is_some_and(|request| cx.answer(*stream, request).is_ok());
+        if !session.has_rejections() {
+            let is_delivered = request.is_none();
+            if is_delivered {
+                self.custody.confirm(peer, *mark);
+            }
+            if let Some(offer) = self.custody.offer_to(peer) {
+                // A session that is repeated after a rejection must not count.
+                offer.steps += u64::from(session.has_traded());
+                offer.is_delivered |= is_delivered && mark.includes(offer.mark);
+            }
+        }
         if request.is_none() && session.is_complete() {
             let state = if session.is_peer_current() {
                 PeerState::Current

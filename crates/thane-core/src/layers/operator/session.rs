@@ -21,6 +21,7 @@ const OFFER_FINGERPRINTS: usize = 8192;
 /// The initiator's side of a reconciliation. It does no I/O: the caller carries each request to the
 /// other replica, and merges the records of each [`Step`].
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a separate fact")]
 pub struct Session {
     awaiting: Awaiting,
     /// The first bucket that has not been compared, if any.
@@ -33,6 +34,8 @@ pub struct Session {
     forgets: Forgetting,
     is_peer_older: bool,
     has_gaps: bool,
+    has_rejections: bool,
+    has_traded: bool,
 }
 
 /// The response that the last request calls for.
@@ -67,6 +70,8 @@ impl Session {
             forgets,
             is_peer_older: false,
             has_gaps: false,
+            has_rejections: false,
+            has_traded: false,
         };
         (
             session,
@@ -100,9 +105,10 @@ impl Session {
     /// # Errors
     /// If the response is malformed, or makes no progress. The session is then over.
     pub fn step(&mut self, view: &View, response: &Bytes) -> Result<Step, DecodeError> {
-        let response = wire::decode(response)?;
+        let response: Response = wire::decode(response)?;
         let contents = view.read();
         let mut received = Vec::new();
+        self.has_traded = matches!(response, Response::Traded { .. });
         match (self.awaiting, response) {
             (
                 Awaiting::Digest,
@@ -135,11 +141,14 @@ impl Session {
             (
                 Awaiting::Traded { asked },
                 Response::Traded {
-                    handled, records, ..
+                    handled,
+                    records,
+                    rejected,
                 },
             ) if (asked.min(1)..=asked).contains(&(handled as usize)) => {
                 self.wanted.drain(..handled as usize);
                 self.has_gaps |= records.len() < handled as usize;
+                self.has_rejections |= rejected > 0;
                 received = records;
             }
             _ => return Err(MISMATCH),
@@ -157,6 +166,16 @@ impl Session {
     /// false if a record was replaced after it was offered but before it was requested.
     pub fn is_complete(&self) -> bool {
         !self.has_gaps
+    }
+
+    /// Whether the other replica has rejected any record that this session delivered.
+    pub(super) fn has_rejections(&self) -> bool {
+        self.has_rejections
+    }
+
+    /// Whether any records have moved in the last step.
+    pub(super) fn has_traded(&self) -> bool {
+        self.has_traded
     }
 
     /// Returns whether the other replica was current when the session began.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use thane_wire::wire::{self, Reader, Wire, wire};
 use thane_wire::{DecodeError, Error};
 
+use super::custody::Durability;
 use super::timer;
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
@@ -70,6 +71,8 @@ pub(crate) struct Journal<Item> {
     in_flight: Option<Vec<Item>>,
     disk: Disk,
     commits: Commits,
+    /// Numbered like commands, but for peers that wait until the disk has their data.
+    barriers: Commits,
 }
 
 /// The numbers of the application's mutating commands.
@@ -110,6 +113,7 @@ impl<Item> Default for Journal<Item> {
             in_flight: None,
             disk: Disk::default(),
             commits: Commits::default(),
+            barriers: Commits::default(),
         }
     }
 }
@@ -159,9 +163,29 @@ impl<Item: Ord + Clone> Journal<Item> {
         number
     }
 
-    /// Whether a command is waiting for changes that are not in a record yet.
+    /// Whether a command or a peer is waiting for changes that are not in a record yet.
     pub(crate) fn is_awaited(&self) -> bool {
-        self.commits.last > self.commits.in_flight
+        self.commits.last > self.commits.in_flight || self.barriers.last > self.barriers.in_flight
+    }
+
+    /// Returns the number for which [`Self::durability`] covers all changes so far.
+    pub(crate) fn raise_barrier(&mut self) -> u64 {
+        self.barriers.last += 1;
+        if self.dirty.is_empty() {
+            self.barriers.in_flight = self.barriers.last;
+        }
+        self.barriers.last
+    }
+
+    pub(crate) fn durability(&self, barrier: u64) -> Durability {
+        let backlog = self.dirty.len() + self.in_flight.as_ref().map_or(0, Vec::len);
+        if !self.is_healthy() {
+            Durability::Failing
+        } else if backlog == 0 || !self.is_on || self.barriers.durable >= barrier {
+            Durability::Stored
+        } else {
+            Durability::Writing(backlog as u64)
+        }
     }
 
     /// Marks all flushed commands as durable, unless a record is in flight.
@@ -257,6 +281,7 @@ impl<Item: Ord + Clone> Journal<Item> {
         }
         if self.dirty.is_empty() {
             self.commits.in_flight = self.commits.last;
+            self.barriers.in_flight = self.barriers.last;
         }
         self.dirty.is_empty()
     }
@@ -276,6 +301,7 @@ impl<Item: Ord + Clone> Journal<Item> {
             self.disk = Disk::Healthy;
             self.written_version = self.version_in_flight;
             self.commits.durable = self.commits.in_flight;
+            self.barriers.durable = self.barriers.in_flight;
             if !was_healthy {
                 cx.notice(Level::Info, notices.recovered, || {
                     format!("{what} can be written to disk again")

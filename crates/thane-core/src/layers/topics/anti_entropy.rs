@@ -86,6 +86,7 @@ impl Topics {
             self.sweep(cx);
             self.request_from_publishers(cx);
             for peer in self.schedule.choose_peers(cx) {
+                self.custody.digests_sent(cx.now());
                 self.send_digests(cx, &peer);
             }
         }
@@ -158,6 +159,7 @@ impl Topics {
         }
         if theirs == self.digests(cx) {
             send_parts(cx, by, self.confirmation());
+            self.custody.confirm(by, self.custody.mark());
             self.digests_matched(cx);
         } else if cx.is_line_occupied() {
             self.schedule.extend(cx);
@@ -218,7 +220,7 @@ impl Topics {
     }
 
     /// Starts a comparison with a member that has these digests.
-    fn overview(
+    pub(super) fn overview(
         &self,
         cx: &LayerContext<'_>,
         [definitions, keys, messages]: Digests,
@@ -317,9 +319,12 @@ impl Topics {
             self.list_differing_topics(cx, theirs, &mut answer);
         }
         let mut batches = Vec::new();
+        let unlisted = self.own_unlisted();
         for index in 0..received.known.len() {
             batches.extend(self.compare_topic(cx, &received, index, &mut answer));
         }
+        self.take_receipt(cx, &received.trailer.feeds.by, unlisted);
+        self.review_offer(stream, &received);
         for wanted in &received.wanted {
             batches.extend(self.wanted(wanted));
         }

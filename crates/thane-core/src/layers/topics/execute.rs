@@ -165,6 +165,7 @@ impl Topics {
             settings: settings.to_words(),
         };
         let others = cx.choose(1);
+        self.custody.count_own(1);
         if self.has_peer_definitions && !others.is_empty() {
             self.announce(cx, &definition);
         } else {
@@ -200,6 +201,7 @@ impl Topics {
             return Ok(TopicAnswer::Done);
         }
         if self.archive.remove(name).is_none() && !self.registry.discard(name, &tombstone) {
+            self.custody.count_own(1);
             self.announce(cx, &tombstone);
             return Ok(TopicAnswer::Done);
         }

@@ -195,6 +195,12 @@ impl Topics {
             }
         }
         cx.counters().topic_posts_taken += 1;
+        let messages = batch.payloads.len() as u64;
+        if id.sender.life == self.life && *id.sender.member == *cx.config().name {
+            self.custody.count_own(messages);
+        } else {
+            self.custody.count_taken(messages);
+        }
         self.spread(cx, batch, by, announced.unwrap_or(hops));
         self.restart_comparisons(cx);
     }
@@ -296,6 +302,7 @@ impl Topics {
                 Part::Behind => state = PeerState::Behind,
                 Part::Same => {
                     self.discovery.digests_matched(by);
+                    self.digests_confirmed(by);
                     self.digests_matched(cx);
                     self.caught_up_with(cx, by, state);
                 }

@@ -3,6 +3,9 @@
 //! A publisher waits for every follower whose speed is similar to that of the fastest one, once the
 //! follower is half of the retention behind. Relays apply the same rule to their own followers, and
 //! report the slowest position. Only publishers wait; a relay never holds anything back.
+//!
+//! A publisher also stays within a few seconds of the follower that is furthest ahead, so that a stop
+//! can hand its messages over in time.
 
 use std::time::Duration;
 
@@ -30,6 +33,11 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_secs(1);
 /// How long a publisher waits for its first follower. Until then, no other member has its messages.
 const LONE_GRACE: Duration = Duration::from_secs(3);
+/// How far a publisher may be ahead of all followers. A stop has to send this much, and has 20 s
+/// under systemd.
+const LEAD: Duration = Duration::from_secs(4);
+/// The smallest lead. An idle follower's rate is too low to go by.
+const LEAD_BYTES_MIN: u64 = 1 << 20;
 /// The rate in bytes per second that is assumed until a higher one has been measured, so that a new
 /// follower is allowed some backlog.
 const RATE_MIN: f64 = 32_768.0;
@@ -257,6 +265,26 @@ impl Feeds {
         })
     }
 
+    /// The position and the rate of each follower that is moving, and is not on a slow line. Until
+    /// the first follower has connected, the expected ones take its place.
+    fn pacesetters(&self, cx: &LayerContext<'_>, id: &FlowId) -> Vec<(u64, f64)> {
+        let Some(flow) = self.flows.get(id) else {
+            return Vec::new();
+        };
+        if let Some((number, since)) = flow.pace.expected.filter(|_| flow.followers.is_empty()) {
+            let is_cut_off = cx.last_packet() <= since;
+            let grace = if is_cut_off { GRACE } else { LONE_GRACE };
+            return Vec::from_iter((cx.now().since(since) < grace).then_some((number, 0.0)));
+        }
+        let moving = flow.followers.iter().filter_map(|(stream, follower)| {
+            let connection = self.connections.get(stream)?;
+            let meter = connection.lanes.get(&id.topic)?.meter.at(cx.now());
+            let is_moving = cx.now().since(meter.moved_at) < PAUSE_MAX;
+            (is_moving && !cx.has_slow_line(&connection.peer)).then(|| (follower.own, meter.rate()))
+        });
+        moving.collect()
+    }
+
     /// Tells the followers that the publisher is waiting.
     pub(super) fn announce_pace(&mut self, now: Time, id: &FlowId, rate: u64) {
         let Some(flow) = self.flows.get_mut(id) else {
@@ -309,6 +337,13 @@ impl Topics {
         });
         let backlog = log.backlog(&id.sender, slowest.number, cx.now());
         let limit = backlog_limit(log.keep(), backlog, slowest.rate).min(self.budget.backlog_max());
+        // The backlog at which no follower is within the lead any more.
+        let pacesetters = self.feeds.pacesetters(cx, id).into_iter();
+        let lead_limit = pacesetters.map(|(number, rate)| {
+            let behind = log.backlog(&id.sender, number, cx.now()).bytes;
+            backlog.bytes.saturating_sub(behind) + bytes_in(LEAD, rate).max(LEAD_BYTES_MIN)
+        });
+        let limit = limit.min(lead_limit.max().unwrap_or(u64::MAX));
         let flow = self.feeds.flows.get_mut(id);
         let must_wait =
             flow.is_some_and(|flow| flow.pace.must_wait(backlog.bytes, limit, slowest.rate));

@@ -231,6 +231,41 @@ impl Log {
         batches
     }
 
+    /// The number of this member's own messages that no peer is known to have.
+    pub(crate) fn unshared(&self) -> u64 {
+        let unshared = self.eras.unshared.iter();
+        unshared
+            .map(|(sender, first)| self.end_of(sender).saturating_sub(*first))
+            .sum()
+    }
+
+    /// The end of each publisher's messages, if any are retained. A stopping member owes them to its
+    /// receiver.
+    pub(crate) fn debt(&self) -> BTreeMap<Sender, u64> {
+        self.shared()
+            .filter(|(_, publisher)| !publisher.batches.is_empty())
+            .map(|(sender, publisher)| (sender.clone(), publisher.known.end()))
+            .collect_map()
+    }
+
+    /// Removes the publishers whose messages a peer has from a [debt](Self::debt). Returns the
+    /// number of owed batches that the peer's list shows to be missing.
+    pub(crate) fn settle_debt(
+        &self,
+        debt: &mut BTreeMap<Sender, u64>,
+        theirs: &[KnownMessages],
+        slice: Slice,
+    ) -> usize {
+        let mut missing = self.missing_from(theirs, slice);
+        missing.retain(|it| {
+            debt.get(&it.id.sender)
+                .is_some_and(|end| it.id.first < *end)
+        });
+        let owed = missing.iter().map(|batch| &batch.id.sender).collect_set();
+        debt.retain(|sender, _| !slice.has(sender) || owed.contains(sender));
+        missing.len()
+    }
+
     /// Returns whether a peer is missing messages that were trimmed here. The peer needs to know,
     /// or it would wait for them.
     pub(crate) fn has_trimmed(&self, theirs: &[KnownMessages], slice: Slice) -> bool {

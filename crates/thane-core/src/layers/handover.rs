@@ -1,0 +1,441 @@
+//! The handover: a stopping member passes on the data that no other member is known to have.
+//!
+//! Each replicated layer tracks which of its changes a peer has confirmed. When the member stops,
+//! this layer picks a receiver for each replica, lets the layer's own anti-entropy carry the data
+//! there, and waits until the receiver has it on disk (`transfer`). On every other member, it
+//! responds to those requests (`messages`), and remembers who has announced a stop (`peers`).
+//!
+//! The application sends [`Command::Advance`] until the [`Status`] has an outcome. Turn the layer on
+//! with [`enable`].
+
+mod messages;
+mod peers;
+mod transfer;
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::wire::{self, Most, Unbounded, wire};
+
+use self::messages::{Message, Request, Response, State};
+use self::peers::{HAS_DISK, Peers};
+use self::transfer::Transfer;
+use crate::api::event::{Cause, Event};
+use crate::config::Config;
+use crate::layer::rows::Changes;
+use crate::layer::{Heard, Layer, LayerContext};
+use crate::layers::kv::{self, Kv};
+use crate::layers::operator::{self, Operator};
+use crate::layers::replication::{Custodian, Durability, HANDOVER_LAYER};
+use crate::layers::topics::{self, Topics};
+use crate::membership::capabilities::Capabilities;
+
+/// The layer's number on the wire.
+pub const NUMBER: u8 = HANDOVER_LAYER;
+
+/// The layers whose replicas are handed over. Service records are not, because they end with their
+/// owner.
+const LAYERS: [u8; 5] = [
+    kv::NUMBER,
+    kv::SHARED_NUMBER,
+    kv::SYSTEM_NUMBER,
+    topics::NUMBER,
+    operator::NUMBER,
+];
+
+/// The key of the row that has the [`LastStop`]. It ends in the version of that format.
+const LAST_STOP_ROW: &[u8] = b"stop1";
+/// The timer that repeats a failed removal of that row, and its delay.
+const RETRY: u64 = 0;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Adds the layer to a node's settings. Stopping members prefer a receiver that `has_disk`.
+pub fn enable(config: &mut Config, has_disk: bool) {
+    config.abilities = config.abilities | Capabilities::layer(NUMBER);
+    if has_disk {
+        config.abilities = config.abilities | HAS_DISK;
+    }
+}
+
+/// Removes the layer from the settings of a node that has no replicas.
+pub fn disable(config: &mut Config) {
+    config.abilities = config.abilities.without(peers::RESPONDS | HAS_DISK);
+}
+
+/// Whether [`enable`] was told of a disk.
+pub fn has_disk(config: &Config) -> bool {
+    config.abilities.has(HAS_DISK)
+}
+
+/// A command from the application to the layer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Command {
+    /// Follows the restore of all other layers, on a member with a disk.
+    Restore {
+        /// The rows that the previous run persisted.
+        rows: Vec<(Bytes, Bytes)>,
+    },
+    /// Reports operator records that the application has just submitted. That layer cannot tell
+    /// them from those of the configuration, or of another cell.
+    Submitted {
+        /// The number of new records.
+        records: u64,
+    },
+    /// Begins a stop. The member no longer takes the data of others.
+    Begin,
+    /// Starts or continues the handover, and returns the [`Status`]. Send it once the application
+    /// makes no more changes, and repeat it after short pauses.
+    Advance,
+    /// Abandons the stop.
+    Resume,
+}
+
+/// The state of a handover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Status {
+    /// Whether a transfer is in progress.
+    pub is_moving: bool,
+    /// The number of writes to the stores that no member has taken.
+    pub writes: u64,
+    /// The same for messages, and changes to topics.
+    pub messages: u64,
+    /// The same for operator records.
+    pub records: u64,
+    /// Whether every other member has left or announced its stop.
+    pub is_last_member: bool,
+    /// Whether a user event is waiting for its first round of gossip.
+    pub is_forwarding_events: bool,
+}
+
+/// The number of unshared changes of each layer when the member last stopped. The row exists only
+/// while the member is not running. Without it, nothing is known about the restored data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct LastStop {
+    unshared: Vec<(u32, u64)>,
+}
+
+wire! {
+    enum Command { 1 Restore { rows: Unbounded }, 2 Submitted { records }, 3 Begin, 4 Advance, 5 Resume }
+    struct Status { is_moving, writes, messages, records, is_last_member, is_forwarding_events }
+    struct LastStop { unshared: Most<64> }
+}
+
+impl Command {
+    /// Encodes the command for [`crate::Node::command_layer`].
+    pub fn encode(&self) -> Bytes {
+        wire::encode(self).into()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Handover {
+    /// Tells this process from others with the same name. Chosen with the first response.
+    run: u32,
+    has_disk: bool,
+    /// The row of the previous run, until it has been removed from the disk.
+    last_stop: Option<LastStop>,
+    peers: Peers,
+    stop: Option<Stop>,
+}
+
+#[derive(Debug, Default)]
+struct Stop {
+    /// `None` until the application has made its last change.
+    transfers: Option<Vec<Transfer>>,
+    /// The members that have reported their own stop since this one began.
+    stopping: BTreeSet<Arc<str>>,
+}
+
+/// Calls a replicated layer. Returns `None` if it does not run here.
+fn with_replica<R>(
+    cx: &mut LayerContext<'_>,
+    layer: u8,
+    run: impl FnOnce(&mut dyn Custodian, &mut LayerContext<'_>) -> R,
+) -> Option<R> {
+    cx.call(layer, |replica, cx| {
+        let replica: &mut dyn Any = replica;
+        let replica: &mut dyn Custodian = match layer {
+            topics::NUMBER => replica.downcast_mut::<Topics>()?,
+            operator::NUMBER => replica.downcast_mut::<Operator>()?,
+            _ => replica.downcast_mut::<Kv>()?,
+        };
+        Some(run(replica, cx))
+    })
+    .flatten()
+}
+
+fn for_each_replica(
+    cx: &mut LayerContext<'_>,
+    mut run: impl FnMut(&mut dyn Custodian, &mut LayerContext<'_>),
+) {
+    for layer in LAYERS {
+        with_replica(cx, layer, &mut run);
+    }
+}
+
+fn seek_missing_receipts(cx: &mut LayerContext<'_>) {
+    for_each_replica(cx, |replica, cx| {
+        if replica.custody().unshared() > 0 {
+            replica.seek_receipt(cx);
+        }
+    });
+}
+
+fn peer_departs(cx: &mut LayerContext<'_>, peer: &str) {
+    for_each_replica(cx, |replica, _| replica.custody().peer_departs(peer));
+    seek_missing_receipts(cx);
+}
+
+impl Handover {
+    /// Takes the responsibility for restored data that no peer was known to have.
+    fn resume_custody(&mut self, cx: &mut LayerContext<'_>) {
+        self.has_disk = true;
+        let known = self.last_stop.iter().flat_map(|it| &it.unshared);
+        for layer in LAYERS {
+            let known = known.clone().find(|(it, _)| *it == u32::from(layer));
+            with_replica(cx, layer, |replica, _| {
+                let size = replica.size();
+                let unshared = known.filter(|_| size > 0).map_or(size, |(_, count)| *count);
+                replica.custody().count_taken(size.saturating_sub(unshared));
+                replica.custody().count_own(unshared);
+            });
+        }
+        self.remove_last_stop(cx);
+    }
+
+    /// Records are written in order, so the row is gone before any new write is acknowledged.
+    fn remove_last_stop(&self, cx: &mut LayerContext<'_>) {
+        if self.last_stop.is_some() {
+            let mut changes = Changes::default();
+            changes.remove_one(LAST_STOP_ROW);
+            // The layer has at most two records at a time, which always fit the node's queue.
+            _ = cx.keep(changes.record());
+        }
+    }
+
+    fn begin(&mut self, cx: &mut LayerContext<'_>) -> &mut Stop {
+        if self.stop.is_none() {
+            self.void_late_receipts(cx);
+            for_each_replica(cx, |replica, _| replica.custody().set_stopping(true));
+        }
+        self.stop.get_or_insert_default()
+    }
+
+    /// A member still takes part in comparisons for a moment after its departure.
+    fn void_late_receipts(&self, cx: &mut LayerContext<'_>) {
+        let none = BTreeSet::new();
+        let peers = self.peers.except(&none);
+        for_each_replica(cx, |replica, cx| {
+            let table = &cx.cx.table;
+            let remains = |name: &str| table.find(name).is_some_and(|id| peers.has(&table[id]));
+            replica.custody().retain_holders(remains);
+        });
+    }
+
+    fn resume(&mut self, cx: &mut LayerContext<'_>) {
+        self.stop = None;
+        for_each_replica(cx, |replica, cx| {
+            transfer::withdraw(replica, cx);
+            replica.custody().set_stopping(false);
+        });
+        seek_missing_receipts(cx);
+    }
+
+    fn advance(&mut self, cx: &mut LayerContext<'_>) -> Status {
+        let now = cx.now();
+        let transfers = &mut self.begin(cx).transfers;
+        transfers.get_or_insert_with(|| LAYERS.map(|layer| Transfer::new(layer, now)).into());
+        let mut status = Status {
+            is_forwarding_events: cx.cx.events.fewest_transmits() == Some(0) && cx.cx.has_peers(),
+            ..Status::default()
+        };
+        let Some(Stop {
+            transfers,
+            stopping,
+        }) = &mut self.stop
+        else {
+            return status;
+        };
+        let peers = self.peers.except(stopping);
+        status.is_last_member = peers.are_all_gone(cx.cx, Capabilities::NONE);
+        for transfer in transfers.iter_mut().flatten() {
+            let Some(unshared) = transfer.advance(cx, peers) else {
+                status.is_moving = true;
+                continue;
+            };
+            let count = match transfer.layer {
+                topics::NUMBER => &mut status.messages,
+                operator::NUMBER => &mut status.records,
+                _ => &mut status.writes,
+            };
+            *count = count.saturating_add(unshared);
+        }
+        status
+    }
+
+    fn peer_stops(&mut self, cx: &mut LayerContext<'_>, peer: &Arc<str>) {
+        // Names from the network must not fill the set.
+        if cx.cx.table.find(peer).is_none() {
+            return;
+        }
+        if let Some(stop) = &mut self.stop {
+            stop.stopping.insert(Arc::clone(peer));
+        }
+        peer_departs(cx, peer);
+    }
+
+    fn respond(&mut self, cx: &mut LayerContext<'_>, request: &Request) {
+        self.peer_stops(cx, &request.by);
+        while self.run == 0 {
+            self.run = cx.random();
+        }
+        let state = if self.stop.is_some() {
+            Some(State::Stopping)
+        } else {
+            with_replica(cx, request.layer, |replica, cx| {
+                let barrier = match request {
+                    Request { round: 0, .. } => 0,
+                    Request { barrier: 0, .. } => replica.raise_barrier(cx),
+                    Request { barrier, .. } => *barrier,
+                };
+                match replica.durability(barrier) {
+                    Durability::Stored => State::Ready,
+                    Durability::Writing(backlog) => State::Writing { barrier, backlog },
+                    Durability::Failing => State::Unable,
+                }
+            })
+        };
+        let response = Message::Response(Response {
+            by: cx.own_name(),
+            layer: request.layer,
+            round: request.round,
+            run: self.run,
+            state: state.unwrap_or(State::Unable),
+        });
+        // The peer repeats its request.
+        _ = cx.send(&request.by, &wire::encode(&response));
+    }
+
+    fn handle_response(&mut self, cx: &mut LayerContext<'_>, response: &Response) {
+        if response.state == State::Stopping {
+            self.peer_stops(cx, &response.by);
+        }
+        let transfers = self.stop.iter_mut().flat_map(|it| &mut it.transfers);
+        for transfer in transfers.flatten().filter(|it| it.layer == response.layer) {
+            transfer.handle_response(cx, response);
+        }
+    }
+}
+
+impl Layer for Handover {
+    fn number(&self) -> u8 {
+        NUMBER
+    }
+
+    fn on_message(&mut self, cx: &mut LayerContext<'_>, _: SocketAddr, message: &[u8]) -> Heard {
+        match wire::decode(&Bytes::copy_from_slice(message)) {
+            Ok(Message::Request(Request { by, .. }) | Message::Response(Response { by, .. }))
+                if cx.is_impersonation(&by) => {}
+            Ok(Message::Request(request)) => self.respond(cx, &request),
+            Ok(Message::Response(response)) => self.handle_response(cx, &response),
+            Err(wire::UNKNOWN) => {}
+            Err(_) => return Heard::Malformed,
+        }
+        Heard::ForUsAlone
+    }
+
+    fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        match wire::decode(&Bytes::copy_from_slice(command)).map_err(|error| error.to_string())? {
+            Command::Restore { rows } => {
+                // A damaged row counts as a missing one, which assumes the least.
+                let row = rows.iter().find(|(key, _)| key == LAST_STOP_ROW);
+                if let Some((_, value)) = row {
+                    let unshared = Vec::new();
+                    self.last_stop = Some(wire::decode(value).unwrap_or(LastStop { unshared }));
+                }
+                self.resume_custody(cx);
+            }
+            Command::Submitted { records } => {
+                with_replica(cx, operator::NUMBER, |replica, cx| {
+                    replica.custody().count_own(records);
+                    replica.seek_receipt(cx);
+                });
+            }
+            Command::Begin => _ = self.begin(cx),
+            Command::Advance => return Ok(wire::encode(&self.advance(cx)).into()),
+            Command::Resume => self.resume(cx),
+        }
+        Ok(Bytes::new())
+    }
+
+    fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
+        let is_return = self.peers.member_changed(cx.cx, event);
+        match event {
+            Event::Left(change) => peer_departs(cx, &change.member.name),
+            Event::Unreachable(change) if change.cause == Cause::Stopping => {
+                peer_departs(cx, &change.member.name);
+            }
+            Event::Joined(change) | Event::Reachable(change) if is_return => {
+                if let Some(stop) = &mut self.stop {
+                    stop.stopping.remove(&change.member.name);
+                }
+                seek_missing_receipts(cx);
+            }
+            _ => {}
+        }
+    }
+
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _: u64, result: Result<(), String>) {
+        match result {
+            Ok(()) => self.last_stop = None,
+            // The layer has no other timer.
+            Err(_) => _ = cx.set_timer(RETRY, RETRY_DELAY),
+        }
+    }
+
+    fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
+        self.remove_last_stop(cx);
+    }
+
+    fn stopping(&mut self, cx: &mut LayerContext<'_>) {
+        self.void_late_receipts(cx);
+        let stopping = self.stop.as_ref().map_or_default(|it| it.stopping.clone());
+        let peers = self.peers.except(&stopping);
+        let mut unshared = Vec::new();
+        for_each_replica(cx, |replica, cx| {
+            if replica.size() == 0 {
+                return;
+            }
+            // When a whole cluster stops, the disks of the other members still have what they confirmed.
+            let is_last = peers.are_all_gone(cx.cx, Capabilities::layer(cx.number));
+            let is_on_disk = |name: &str| is_last && peers::keeps_disk(cx.cx, name);
+            let count = replica.custody().unshared_given(is_on_disk);
+            unshared.push((u32::from(cx.number), count));
+        });
+        if self.has_disk && !unshared.is_empty() {
+            let mut changes = Changes::default();
+            changes.put(LAST_STOP_ROW, &wire::encode(&LastStop { unshared }));
+            // Without the row, the next run is only more careful.
+            _ = cx.keep(changes.record());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_format_of_the_last_stop_is_read() {
+        let row = Bytes::from_static(&[0x92, 18, 25, 16, 0]);
+        let unshared = vec![(18, 25), (16, 0)];
+        assert_eq!(wire::decode(&row), Ok(LastStop { unshared }));
+        assert_eq!(LAST_STOP_ROW, b"stop1");
+    }
+}
