@@ -130,7 +130,7 @@ impl Backend {
 /// doubt, because it may already have forwarded the write.
 fn doubtful_if_stopped(error: impl Into<Error>) -> Error {
     let error = error.into();
-    if error.code() == Some(ErrorCode::Stopped) {
+    if error.code() == Some(ErrorCode::Stopped) && !thane::is_refusal_by_stop(&error) {
         error.with_kind(ErrorKind::InDoubt)
     } else {
         error

@@ -281,7 +281,11 @@ impl Server {
             let is_write = !request.method().is_safe() && exchange.phase() != Phase::WaitingToWrite;
             let serve = move |request| async move {
                 match is_write.then(|| self.site.drain.admit()).transpose() {
-                    Ok(_in_flight) => self.site.respond(request, caller).await,
+                    Ok(None) => self.site.respond(request, caller).await,
+                    Ok(Some(_in_flight)) => {
+                        let responding = self.site.respond(request, caller);
+                        self.site.drain.requests().run(responding).await
+                    }
                     Err(stopping) => (
                         [(ERROR_KIND, stopping.kind().name())],
                         ApiError::from(stopping),

@@ -33,7 +33,7 @@ mod pending;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,6 +53,7 @@ use self::named::{Envelope, Handler};
 pub(crate) use self::pending::Pending;
 use crate::driver::{self, LayerHandle, Registry, Response};
 use crate::node::{Inner, Node};
+use crate::stop_gate::{Activity, StopGate};
 use crate::sync::lock;
 use crate::task::boxed;
 
@@ -163,6 +164,8 @@ pub struct Call {
     pub body: Bytes,
     role: Option<Role>,
     back: Option<Back>,
+    /// Set once the application has the call, so that a stop waits for its response.
+    running: Option<Activity>,
 }
 
 /// The return path for a response.
@@ -228,7 +231,11 @@ impl Drop for Call {
 
 /// The incoming requests for one of this member's services.
 #[derive(Debug)]
-pub struct IncomingCalls(mpsc::Receiver<Call>);
+pub struct IncomingCalls {
+    calls: mpsc::Receiver<Call>,
+    /// `None` for Thane's own services, which work until the node has stopped.
+    gate: Option<Arc<StopGate>>,
+}
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `IncomingCalls`")]
@@ -236,9 +243,17 @@ pub type Questions = IncomingCalls;
 
 impl IncomingCalls {
     /// Waits for the next request. Returns `None` once the node has stopped or another handler has
-    /// taken over the service. Cancel-safe.
+    /// taken over the service. A stopping node responds to new requests with [`CallError::Busy`].
+    /// Cancel-safe.
     pub async fn next(&mut self) -> Option<Call> {
-        self.0.recv().await
+        loop {
+            let mut call = self.calls.recv().await?;
+            call.running = self.gate.as_deref().and_then(StopGate::admit_call);
+            // Dropping the call reports that this member is busy.
+            if self.gate.is_none() || call.running.is_some() {
+                return Some(call);
+            }
+        }
     }
 }
 
@@ -328,6 +343,7 @@ impl LayerHandle for PendingCalls {
                         body,
                         role,
                         back: Some(back),
+                        running: None,
                     },
                 );
             }
@@ -494,6 +510,7 @@ impl Node {
                     body,
                     role,
                     back: Some(Back::Own(reply)),
+                    running: None,
                 },
             );
             Waits { calls, id: 0 }
@@ -557,7 +574,10 @@ impl Node {
             .state()
             .services
             .insert(service, calls);
-        IncomingCalls(incoming)
+        IncomingCalls {
+            calls: incoming,
+            gate: self.optional_feature().filter(|_| service > SURVEY_SERVICE),
+        }
     }
 }
 

@@ -229,6 +229,12 @@ pub enum LeaveError {
     /// An earlier leave is still in progress, and will continue.
     #[error("{}", CommandError::LeaveInProgress)]
     InProgress,
+    /// No other member has taken this data. The node has not left, and keeps working.
+    #[error(
+        "no other member has taken {0}, so this member has not left and keeps working; retry once \
+         it can reach its cluster"
+    )]
+    NotHandedOver(crate::unshared::Unshared),
     /// The node has stopped. It has left the cluster only if an earlier leave succeeded.
     #[error("{}", CommandError::Stopped)]
     Stopped,
@@ -348,6 +354,7 @@ impl From<LeaveError> for Error {
     fn from(error: LeaveError) -> Self {
         match error {
             LeaveError::InProgress => CommandError::LeaveInProgress.into(),
+            LeaveError::NotHandedOver(_) => Self::unreachable(error.to_string()),
             LeaveError::Stopped => CommandError::Stopped.into(),
         }
     }

@@ -45,6 +45,7 @@ use thane_core::kv::{NUMBER, SHARED_NUMBER, SYSTEM_NUMBER, View};
 use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::driver::{Registry, Response};
 use crate::loading;
@@ -57,6 +58,11 @@ use crate::{Error, Freshness};
 pub const EDITS_PER_STEP: usize = 1024;
 /// Maximum time that a write waits for the disk.
 const DISK_MAX: Duration = Duration::from_secs(10);
+/// Maximum time that a write waits for this member's peers. It then proceeds, before its client gives
+/// up.
+const PACE_MAX: Duration = Duration::from_secs(15);
+/// How often such a write checks on them.
+const PACE_CHECK: Duration = Duration::from_millis(5);
 
 /// The state that a node's handles share to access its stores, in the order of [`Which`].
 struct Stores([Store; 3]);
@@ -67,6 +73,8 @@ struct Store {
     persisted: watch::Receiver<OnDisk>,
     /// Held by [`Kv::write_and_report`] from its read until its write is in memory.
     reporting: tokio::sync::Mutex<()>,
+    /// The queue of the writers that wait for this member's peers.
+    pacing: tokio::sync::Mutex<()>,
 }
 
 /// Takes the views of the node's own store, the shared store and the system store.
@@ -80,6 +88,7 @@ pub(crate) fn register(registry: &mut Registry, [own, shared, system]: [View; 3]
         persisted: registry.replica(layer, view.clone(), View::close),
         view,
         reporting: tokio::sync::Mutex::default(),
+        pacing: tokio::sync::Mutex::default(),
     });
     registry.state(Stores(stores));
 }
@@ -393,6 +402,7 @@ impl Kv {
     /// # Errors
     /// See [`Kv::put`].
     pub async fn write(&self, edits: Vec<Edit>) -> Result<Vec<i64>, WriteError> {
+        let _running = self.node.admit_write()?;
         let needs_entry = |edit: &Edit| {
             edit.expects.is_some()
                 || matches!(
@@ -413,6 +423,7 @@ impl Kv {
     /// that delete a key, only one returns true. The store must have loaded.
     #[doc(hidden)]
     pub async fn write_and_report(&self, edit: Edit) -> Result<bool, WriteError> {
+        let _running = self.node.admit_write()?;
         let reporting = self.store().reporting.lock().await;
         let (existed, number) = loop {
             let exists = self.get(&edit.key).is_some();
@@ -471,7 +482,12 @@ impl Kv {
         &self,
         edits: Vec<Edit>,
     ) -> Result<(u64, Vec<i64>), WriteError> {
-        self.node.ensure_admitted()?;
+        let _running = self.node.admit_write()?;
+        if self.view().is_ahead() || self.store().pacing.try_lock().is_err() {
+            // Boxed, so that the future of every write stays small.
+            Box::pin(self.node.within(PACE_MAX, self.wait_for_peers())).await;
+            self.node.stop_gate().ensure_open()?;
+        }
         let keys: Vec<String> = edits.iter().map(|edit| edit.key.clone()).collect();
         match self
             .ask(KvCommand::Write {
@@ -510,6 +526,15 @@ impl Kv {
     #[doc(hidden)]
     pub fn view(&self) -> &View {
         &self.store().view
+    }
+
+    /// Waits until this member is no longer far ahead of its fastest peer. Writers keep their order.
+    async fn wait_for_peers(&self) -> Option<()> {
+        let _turn = self.store().pacing.lock().await;
+        while self.view().is_ahead() && self.node.ensure_running().is_ok() {
+            self.node.pause_until(Instant::now() + PACE_CHECK).await?;
+        }
+        Some(())
     }
 
     fn store(&self) -> &Store {

@@ -87,6 +87,12 @@ mod snapshot;
 mod sockets;
 #[doc(hidden)]
 pub mod steps;
+mod stop;
+#[cfg_attr(
+    not(feature = "layers"),
+    expect(dead_code, reason = "only the layers have calls and locks")
+)]
+mod stop_gate;
 pub mod storage;
 mod streams;
 #[doc(hidden)]
@@ -98,6 +104,7 @@ pub mod task;
 pub mod testing;
 #[cfg(feature = "layers")]
 pub mod topics;
+mod unshared;
 #[cfg_attr(
     not(feature = "layers"),
     expect(dead_code, reason = "only topics are paced")
@@ -126,6 +133,7 @@ pub use thane_core::{
     Network, Path, Pattern, PatternError, ProbeFailure, Prune, Relay, Replay, State, Stats, Status,
     Tags, TcpProbe, Time, USER_EVENT_BYTES_MAX, UserEvent, Versions, Veto,
 };
+pub use unshared::Unshared;
 
 // These items exist for the agent.
 #[doc(hidden)]
@@ -140,6 +148,8 @@ pub use member_filter::MemberFilter;
 pub use resolve::{look_up, parse_ip};
 #[doc(hidden)]
 pub use secure::fuzz_datagram;
+#[doc(hidden)]
+pub use stop_gate::{Requests, exempt_current_call, is_refusal_by_stop};
 #[doc(hidden)]
 #[allow(
     deprecated,

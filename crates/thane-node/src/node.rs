@@ -30,7 +30,7 @@ use crate::driver::{Command, Response, Stopped};
 use crate::error::SetTagsError;
 
 /// A handle to a running cluster member. Clones are cheap. When the last clone is dropped, the node
-/// stops without leaving.
+/// stops as in [`Node::abort`].
 ///
 /// Several nodes may run in one process; they share nothing.
 ///
@@ -146,16 +146,6 @@ impl Node {
     /// [`Builder::start_with_events`](crate::Builder::start_with_events).
     pub fn events(&self) -> Events {
         self.inner.hub.subscribe()
-    }
-
-    /// Stops the node immediately, without leaving. Other members will see it fail unless
-    /// [`Node::leave`] was called first. When this returns, all of the node's tasks have exited and
-    /// its ports are free. Calling it again does nothing.
-    ///
-    /// If the future is dropped, the node still stops.
-    pub async fn shutdown(&self) {
-        self.inner.stop.send_replace(true);
-        self.stopped().await;
     }
 
     /// Waits until the node has stopped, and returns the reason. Cancel-safe.

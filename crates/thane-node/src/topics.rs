@@ -209,7 +209,7 @@ impl Node {
         K: Into<String>,
         V: Into<String>,
     {
-        self.ensure_admitted()?;
+        let _running = self.admit_write()?;
         let settings = settings
             .into_iter()
             .map(|(name, value)| (name.into(), value.into()))
@@ -245,7 +245,7 @@ impl Node {
     /// # Errors
     /// See [`Node::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), CommandError> {
-        self.ensure_admitted()?;
+        let _running = self.admit_write()?;
         self.change_topics(TopicCommand::Delete {
             name: name.to_owned(),
         })
@@ -528,7 +528,7 @@ impl Topic {
         key: Option<Bytes>,
         payloads: Vec<Bytes>,
     ) -> Result<Published, CommandError> {
-        self.node.ensure_admitted()?;
+        let _running = self.node.admit_write()?;
         if payloads.is_empty() {
             return Err(self
                 .node
@@ -572,7 +572,7 @@ impl Topic {
     /// # Errors
     /// See [`Topic::publish`].
     pub async fn try_publish(&self, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
-        self.node.ensure_admitted()?;
+        let _running = self.node.admit_write()?;
         self.send(self.publish_command(payloads))
             .await?
             .ok_or_else(|| is_ordered(&self.node))
@@ -600,6 +600,7 @@ impl Topic {
     /// Returns `None` if nothing was published because the authority has to order the messages
     /// first.
     async fn send(&self, publish: TopicCommand) -> Result<Option<Published>, CommandError> {
+        self.node.stop_gate().ensure_open()?;
         match self.node.ask_topics(publish).await? {
             TopicAnswer::Published { sender, first } => Ok(Some(Published {
                 sender,

@@ -5,7 +5,8 @@ use tempfile::tempdir;
 use thane::recording::{End, Recording};
 use thane_wire::rpc::Request;
 
-use crate::support::Agent;
+use crate::support::commands::thane;
+use crate::support::{Agent, agent};
 
 /// With this profile a leave takes about five seconds, which is enough for the concurrent steps
 /// even on a busy machine.
@@ -154,6 +155,47 @@ fn a_leave_continues_after_its_client_disconnects_and_joins_are_refused_meanwhil
     );
     let (status, output) = second.wait();
     assert_eq!(status.code(), Some(0), "{output}");
+}
+
+/// Starts an agent whose only peer has crashed, and writes two keys to it.
+fn with_unshared_writes(flags: &[&str]) -> Agent {
+    let mut peer = agent("peer", None, &[]);
+    let writer = agent("writer", Some(&peer), flags);
+    assert!(thane(&writer, &["ready", "-wait=20s"]).0);
+    peer.kill();
+    for key in ["a", "b"] {
+        assert!(thane(&writer, &["kv", "-store", "put", key, "1"]).0);
+    }
+    writer
+}
+
+#[test]
+fn a_leave_fails_unless_it_is_forced_if_no_member_takes_the_writes() {
+    let writer = with_unshared_writes(&[]);
+    let (has_left, printed) = thane(&writer, &["leave"]);
+    assert!(!has_left, "{printed}");
+    for text in ["has taken 2 store writes", "thane leave -force"] {
+        assert!(printed.contains(text), "{printed}");
+    }
+    assert!(thane(&writer, &["kv", "-store", "put", "c", "1"]).0);
+
+    let forced = thane(&writer, &["leave", "-force"]);
+    assert_eq!(forced, (true, "Graceful leave complete\n".to_owned()));
+    let (status, output) = writer.wait();
+    assert_eq!(status.code(), Some(0), "{output}");
+    assert!(output.contains("discarding 3 store writes"), "{output}");
+}
+
+#[test]
+fn a_signal_exits_with_1_and_counts_the_writes_that_only_the_disk_has() {
+    let directory = tempdir().unwrap();
+    let writer = with_unshared_writes(&[&format!("-data-dir={}", directory.path().display())]);
+    writer.signal("INT");
+    let (status, output) = writer.wait();
+    assert_eq!(status.code(), Some(1), "{output}");
+    let count = "has taken 2 store writes; only this member's disk has";
+    assert!(output.contains(count), "{output}");
+    assert!(!output.contains("EventMemberLeave"), "{output}");
 }
 
 /// Operators often quit an agent to see what it did, so the recording must be complete.

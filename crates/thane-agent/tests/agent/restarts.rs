@@ -7,6 +7,7 @@ use thane_test_support::wait_until;
 
 use crate::loopback::fresh_host;
 use crate::support::commands::{thane, wait_for_output};
+use crate::support::http::fetch;
 use crate::support::{Agent, agent};
 use crate::voters::Folders;
 
@@ -54,7 +55,7 @@ fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {
 }
 
 #[test]
-fn a_stopping_agent_refuses_connections_and_finishes_an_http_write() {
+fn a_stopping_agent_finishes_an_http_write_refuses_new_ones_and_serves_reads() {
     let agent = Agent::with_http(198, &[]);
     let address = agent.http_address();
     let mut upload = TcpStream::connect(&address).unwrap();
@@ -64,15 +65,14 @@ fn a_stopping_agent_refuses_connections_and_finishes_an_http_write() {
     // The interim response shows that the agent has admitted the write.
     upload.read_exact(&mut [0]).unwrap();
     agent.signal("TERM");
-    wait_until("the listener to close", || {
-        TcpStream::connect(&address).is_err()
+    wait_until("a new write to be refused", || {
+        fetch(&address, "PUT /v1/kv/size", "1").contains("this member is stopping")
     });
+    let read = fetch(&address, "GET /v1/thane/members", "");
+    assert!(read.contains("200 OK"), "{read}");
     upload.write_all(b"blue").unwrap();
     let response = io::read_to_string(upload).unwrap();
-    assert!(
-        response.contains("200 OK") && response.contains("Connection: close"),
-        "{response}"
-    );
+    assert!(response.contains("200 OK"), "{response}");
 }
 
 #[test]

@@ -32,11 +32,11 @@ use crate::metrics::Metrics;
 use crate::operations::agent::Leaving;
 use crate::systemd;
 
-/// Maximum time for the writes in flight to finish before the node stops.
-const DRAIN_LIMIT: Duration = Duration::from_secs(3);
-/// Maximum time for the accepted user events to be sent. Together with the other waits, it fits in
-/// the 10 s that Docker allows for a stop.
-const USER_EVENTS_LIMIT: Duration = Duration::from_secs(5);
+/// Maximum time for the last responses to clients. The node has already waited for their writes.
+const DRAIN_LIMIT: Duration = Duration::from_secs(1);
+/// How long a handover runs before a second signal can interrupt it. Wrappers often pass on a signal
+/// that the agent has received directly too.
+const HANDOVER_MIN: Duration = Duration::from_secs(1);
 
 /// Maximum time to wait for the node's state on SIGQUIT, since the node itself may be hung.
 const QUIT_STATS_LIMIT: Duration = Duration::from_secs(1);
@@ -187,6 +187,10 @@ enum End {
     Orderly,
     /// A signal has stopped the agent before it left the cluster.
     Signaled,
+    /// A signal has stopped the agent, and no member has taken the data that only it has.
+    Stranded,
+    /// A second signal has interrupted the handover of that data.
+    Interrupted,
     /// The agent has failed.
     Abrupt,
     /// The agent received SIGQUIT, and stops immediately.
@@ -234,16 +238,16 @@ impl<'a> Supervisor<'a> {
         self.log.open_gate();
         if matches!(end, End::Quit) {
             // Operators often quit an agent in order to get its recording, so try to flush it.
-            _ = timeout(QUIT_SHUTDOWN_LIMIT, self.running.agent.node.shutdown()).await;
+            _ = timeout(QUIT_SHUTDOWN_LIMIT, self.running.agent.node.abort()).await;
             return Exit::Quit;
         }
-        self.stop().await;
+        self.stop(matches!(end, End::Interrupted)).await;
         match end {
             End::Orderly => Exit::Success,
             // Differs from Serf: systemd would record status 1 after its own stop request as a
             // failure.
             End::Signaled if systemd::is_supervising() => Exit::Success,
-            End::Signaled | End::Abrupt => Exit::Failure,
+            End::Signaled | End::Stranded | End::Interrupted | End::Abrupt => Exit::Failure,
             End::Quit => Exit::Quit,
         }
     }
@@ -357,20 +361,52 @@ impl<'a> Supervisor<'a> {
         if caught == Caught::Terminated {
             systemd::record_termination();
         }
-        if caught != Caught::Hangup {
-            self.running.handling.expect_stop();
-            self.running.agent.node.hand_over_leadership().await;
-        }
-        match caught {
-            Caught::Interrupt if self.latest.skip_leave_on_interrupt => Some(End::Signaled),
-            Caught::Terminated if !self.latest.leave_on_terminate => Some(End::Signaled),
-            Caught::Interrupt | Caught::Terminated => Some(self.leave(signals).await),
+        let leaves = match caught {
+            Caught::Interrupt => !self.latest.skip_leave_on_interrupt,
+            Caught::Terminated => self.latest.leave_on_terminate,
             Caught::Hangup => {
                 // `reload` has already reported any error.
                 _ = self.reload().await;
-                None
+                return None;
             }
-            Caught::Quit => Some(End::Quit),
+            Caught::Quit => return Some(End::Quit),
+        };
+        self.running.handling.expect_stop();
+        if leaves {
+            self.console.output("Gracefully shutting down agent...");
+        }
+        Some(match self.hand_over(signals).await {
+            Ok(()) if leaves => self.leave(signals).await,
+            Ok(()) => End::Signaled,
+            // The agent does not leave, so that its next start rejoins and delivers the data.
+            Err(end) => end,
+        })
+    }
+
+    /// Runs the node's stop sequence, which logs any data that no member takes.
+    async fn hand_over(&self, signals: &mut Signals) -> Result<(), End> {
+        let second_signal = async {
+            sleep(HANDOVER_MIN).await;
+            loop {
+                match signals.next().await {
+                    Caught::Hangup => {}
+                    other => return other,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            unshared = self.running.agent.node.hand_over() => {
+                if unshared.is_empty() { Ok(()) } else { Err(End::Stranded) }
+            }
+            second = second_signal => {
+                if second == Caught::Quit {
+                    return Err(self.quit().await);
+                }
+                error!(target: "agent", "a second signal has interrupted the handover, so this member's disk may have \
+                     the only copy of recent writes");
+                Err(End::Interrupted)
+            }
         }
     }
 
@@ -379,7 +415,6 @@ impl<'a> Supervisor<'a> {
         let Running {
             agent, leave_limit, ..
         } = &self.running;
-        self.console.output("Gracefully shutting down agent...");
         // Start the leave even if a second signal is already pending, so that other members learn
         // of it.
         tokio::select! {
@@ -630,9 +665,8 @@ impl<'a> Supervisor<'a> {
         handling.replace(&new.handlers, new.handler_timeout, agent);
     }
 
-    /// Resets the tags to the configured values, discarding changes made by clients, as in Serf.
-    /// With a tags file there are no configured tags, so the current tags are kept. (Serf clears
-    /// both the tags and the file.)
+    /// Applies the changes to the configured tags. With a tags file there are none, so the current
+    /// tags are kept. (Serf clears both the tags and the file.)
     async fn replace_tags(&self, new: &Settings) -> anyhow::Result<()> {
         if self.settings.tags_file.is_some() {
             if !new.tags.is_empty() {
@@ -641,13 +675,10 @@ impl<'a> Supervisor<'a> {
             return Ok(());
         }
         let agent = &self.running.agent;
-        if agent.node.tags().await == new.tags {
-            return Ok(());
-        }
         Ok(agent.set_tags(new.tags.clone()).await?)
     }
 
-    async fn stop(self) {
+    async fn stop(self, is_interrupted: bool) {
         let Running {
             agent,
             access,
@@ -665,21 +696,20 @@ impl<'a> Supervisor<'a> {
         if agent.leaving() != Leaving::Done {
             warn!(target: "thane::serf", "Shutdown without a Leave");
         }
-        if agent.leaving() != Leaving::UnderWay {
-            let (writes, user_events) = tokio::join!(
-                agent.drain.run(DRAIN_LIMIT),
-                agent.node.finish_user_events(USER_EVENTS_LIMIT)
-            );
+        let is_cut_short = is_interrupted || agent.leaving() == Leaving::UnderWay;
+        if is_interrupted {
+            agent.node.abort().await;
+        } else if is_cut_short {
+            agent.node.shutdown().await;
+        } else {
+            // After a signal or a leave, this has run already.
+            agent.node.hand_over().await;
+            let writes = agent.drain.run(DRAIN_LIMIT).await;
             if writes > 0 {
-                warn!(target: "agent", "writes that are still in flight after {DRAIN_LIMIT:?} fail as in doubt: \
-                     {writes}");
+                warn!(target: "agent", "writes that are still in flight fail as in doubt: {writes}");
             }
-            if user_events > 0 {
-                warn!(target: "agent", "{user_events} user events are still being sent after \
-                     {USER_EVENTS_LIMIT:?}, and may not reach every member");
-            }
+            agent.node.shutdown().await;
         }
-        agent.node.shutdown().await;
         if let Some(order) = order {
             order.stop().await;
             if let Some(directory) = &self.settings.data_dir
@@ -694,8 +724,7 @@ impl<'a> Supervisor<'a> {
         history.finish().await;
         // These tasks finish promptly, and the log should include the node's last events.
         while events.join_next().await.is_some() {}
-        // If the leave was cut short, exit immediately.
-        handling.finish(agent.leaving() != Leaving::UnderWay).await;
+        handling.finish(!is_cut_short).await;
         info!(target: "agent", "shutdown complete");
     }
 }

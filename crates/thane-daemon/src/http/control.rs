@@ -57,7 +57,7 @@ impl Control for ConsulControl {
     }
 
     fn leave(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async { self.call(Leave).await.map(drop) })
+        Box::pin(async { self.call(Leave { force: false }).await.map(drop) })
     }
 
     fn force_leave(&self, name: String, prune: bool) -> BoxFuture<'_, Result<(), String>> {

@@ -121,9 +121,11 @@ pub(super) fn routes(api: &mut Routes) {
         .returns(named("JoinResult"))
         .errors("unreachable");
     api.post("/leave", "Leave the cluster and shut down the agent", leave)
-        .rpc("leave")
+        .rpc("leave force-next-leave")
+        .details("The agent first hands over the data that only it has, and fails if no member takes it.")
+        .query("force", boolean(), "Leave even then, and discard that data.")
         .returns(output::<Left>())
-        .errors("conflict in-doubt");
+        .errors("conflict unreachable in-doubt");
     api.post("/reload", "Reload the configuration files", reload)
         .rpc("reload")
         .returns(output::<ReloadDocument<'_>>());
@@ -295,8 +297,9 @@ async fn reload(mut caller: Caller) -> Reply {
     document(&ReloadDocument::of(&caller.call(Reload).await?))
 }
 
-async fn leave(mut caller: Caller) -> Reply {
-    let left = caller.call(Leave).await;
+async fn leave(mut caller: Caller, request: Request) -> Reply {
+    let force = request.flag("force")?;
+    let left = caller.call(Leave { force }).await;
     let shutdown = left.inspect_err(|reason| error!(target: "agent", "leave failed: {reason}"))?;
     // The response owns the guard, so the agent stops only once the response is being sent.
     Ok((

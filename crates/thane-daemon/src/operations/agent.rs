@@ -145,6 +145,7 @@ impl Agent {
         node.drop_abandoned_writes();
         Self {
             admission: Admission::new(node.clone()),
+            drain: thane_http::Drain::of(&node),
             node,
             log,
             authorizer: Authorizer::default(),
@@ -154,7 +155,6 @@ impl Agent {
             persist_tags: None,
             protocol: PROTOCOL_MAX,
             configured_tags: tokio::sync::Mutex::default(),
-            drain: thane_http::Drain::default(),
             leaving: watch::Sender::new(Leaving::NotYet),
             shutdown: watch::Sender::new(false),
             reloads,
@@ -246,10 +246,11 @@ impl Agent {
     /// [`request_shutdown`](Self::request_shutdown).
     ///
     /// # Errors
-    /// If a leave is already in progress, or the node has stopped.
-    async fn leave(&self) -> Result<(), Error> {
+    /// If a leave is already in progress, the node has stopped, or no member takes its data and
+    /// `force` is not set.
+    async fn leave(&self, force: bool) -> Result<(), Error> {
         if self.begins_to_leave() {
-            self.leave_now().await
+            self.leave_now(force).await
         } else {
             Err(LeaveError::InProgress.into())
         }
@@ -266,16 +267,25 @@ impl Agent {
         })
     }
 
-    async fn leave_now(&self) -> Result<(), Error> {
+    async fn leave_now(&self, force: bool) -> Result<(), Error> {
         info!(target: "agent", "requesting graceful leave from Serf");
-        let left = self.node.leave().await;
+        let left = if force {
+            self.node.leave_anyway().await.map(drop)
+        } else {
+            self.node.leave().await
+        };
         let state = if left.is_ok() {
             Leaving::Done
         } else {
             Leaving::NotYet
         };
         self.leaving.send_replace(state);
-        Ok(left?)
+        left.map_err(|error| match error {
+            LeaveError::NotHandedOver(_) => Error::unreachable(format!(
+                "{error}, or run 'thane leave -force' to discard that data"
+            )),
+            other => other.into(),
+        })
     }
 
     /// Leaves the cluster, or waits for the leave that is already in progress.
@@ -295,7 +305,7 @@ impl Agent {
                 Err(_closed) => return Err(stopping()),
             }
         }
-        self.leave_now().await
+        self.leave_now(false).await
     }
 
     /// Whether the agent has left, or is about to.

@@ -329,7 +329,8 @@ impl Operation for HoldLock<'_> {
         let kv = cx.read_parts(&lock_parts(&key), self.consistency()).await?;
         check_size(&key, &self.options.value)?;
         let _waiter = cx.agent().lock_waiters.enter(self.name);
-        let lock = match Box::pin(Lock::acquire_with(cx.node(), self.name, self.options)).await {
+        let options = self.options.for_client();
+        let lock = match Box::pin(Lock::acquire_with(cx.node(), self.name, options)).await {
             Err(ConsistentError::TimedOut(_)) => return Err(lock_held(self.name)),
             result => result?,
         };

@@ -12,8 +12,9 @@ use thane::topics::{IfOvertaken, Ticket};
 use thane::{Error, ErrorCode, MemberFilter};
 use thane_http::admission::{Class, Intake};
 use thane_wire::rpc::{
-    self, Command, Diagnose, KeyReply, Request, Response, ResponseBody, ResponseHeader,
-    RpcCommand as _, ThaneRequest, VERSION, encode_typed_error, error_text, mark_stale,
+    self, Command, Diagnose, ForceNextLeave, KeyReply, Request, Response, ResponseBody,
+    ResponseHeader, RpcCommand as _, ThaneRequest, VERSION, encode_typed_error, error_text,
+    mark_stale,
 };
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
@@ -73,6 +74,8 @@ pub(super) struct Session {
     /// Whether the previous request was a diagnosis, which `thane doctor` follows with a request
     /// for the members.
     is_diagnosing: bool,
+    /// Whether the client has sent [`ForceNextLeave`].
+    forces_leave: bool,
     /// Whether this client has requested a join, which `thane join` follows with requests for the
     /// statistics.
     has_joined: bool,
@@ -110,6 +113,7 @@ impl Session {
             queries: JoinSet::new(),
             watchdogs: BTreeMap::new(),
             is_diagnosing: false,
+            forces_leave: false,
             has_joined: false,
             sources: 0,
         }
@@ -312,6 +316,7 @@ impl Session {
             Err(request) => Box::pin(self.serf_command(seq, request)).await,
         };
         self.dispatcher.caller.set_ticket(None);
+        self.forces_leave |= responded.is_ok() && command.name() == ForceNextLeave::NAME;
         self.is_diagnosing = responded.is_ok() && command.name() == Diagnose::NAME;
         if let Err(error) = responded {
             self.refuse(seq, &error, empty_body(&command));
@@ -623,7 +628,8 @@ impl Session {
     /// Leaves, responds, and stops the agent once the response is written.
     async fn leave(&mut self, seq: u64) -> Result<(), Error> {
         info!(target: "agent.ipc", "Graceful leave triggered");
-        let left = self.call(Leave).await;
+        let force = self.forces_leave;
+        let left = self.call(Leave { force }).await;
         let _shutdown =
             left.inspect_err(|error| error!(target: "agent.ipc", "leave failed: {error}"))?;
         self.respond(seq, None);

@@ -32,6 +32,7 @@ struct Shared {
     /// Each write in flight holds a receiver.
     writes: watch::Sender<()>,
     has_had_writes: AtomicBool,
+    requests: thane::Requests,
 }
 
 /// Counts a write as in flight until it is dropped.
@@ -41,6 +42,18 @@ pub struct InFlight {
 }
 
 impl Drain {
+    /// Creates a drain whose HTTP writes can still finish once this node has begun to stop.
+    pub fn of(node: &thane::Node) -> Self {
+        Self(Arc::new(Shared {
+            requests: node.requests(),
+            ..Shared::default()
+        }))
+    }
+
+    pub(super) fn requests(&self) -> &thane::Requests {
+        &self.0.requests
+    }
+
     /// Admits a write.
     ///
     /// # Errors
@@ -82,6 +95,7 @@ impl Drain {
             stage,
             writes,
             has_had_writes,
+            ..
         } = &*self.0;
         let notice = if has_had_writes.load(Ordering::Relaxed) {
             NOTICE

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
+use thane_core::handover;
 use thane_core::identity::PublicKey;
 use thane_core::operator::command::{Notification, OnDisk, OperatorAnswer, OperatorCommand, Tally};
 use thane_core::operator::limits::{GRANT_BYTES_MAX, GRANTS_MAX, KEYS_MAX};
@@ -260,13 +261,17 @@ impl Access {
     /// If the records cannot be written to the disk, this member is [shut
     /// out](Node::ensure_admitted), or the node has stopped.
     pub async fn submit(&self, records: &[Record]) -> Result<Submitted, Error> {
-        self.node.ensure_admitted()?;
+        let _running = self.node.admit_write()?;
         // Boxed, so that the delivery does not enlarge every caller's future.
         Box::pin(self.send_revocations_ahead(records)).await;
         let mut submitted = Submitted::default();
         let mut last_write = None;
         for page in Record::pages(records) {
+            self.node.stop_gate().ensure_open()?;
             let (tally, number) = self.merge(page.to_vec()).await?;
+            let records = u64::from(tally.new);
+            let command = handover::Command::Submitted { records }.encode();
+            self.node.command_layer(handover::NUMBER, command).await?;
             submitted.tally += tally;
             last_write = number;
         }

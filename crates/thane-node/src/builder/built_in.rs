@@ -178,6 +178,7 @@ impl BuiltIn {
         config.cell = self
             .assign_cell(&config.name)
             .map_err(|wrong| StartError::Config(vec![wrong]))?;
+        thane_core::handover::enable(config, self.storage.is_some());
         Ok(())
     }
 

@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use super::{BODY_BYTES_MAX, Call, CallError, DISABLED, NAMED_SERVICE, PendingCalls, QUEUE_MAX};
 use crate::member_watch::NOT_JOINED;
 use crate::node::Node;
+use crate::stop_gate::{StopGate, handle_call};
 use crate::task::boxed;
 
 /// A handler is canceled this long after its caller has timed out, so that the caller always sees a
@@ -135,7 +136,8 @@ impl Node {
     /// Each call runs as a task on the current Tokio runtime, or on the node's if there is none. Up
     /// to [`QUEUE_MAX`] calls to one name run concurrently, and further callers get
     /// [`CallError::Busy`]. A task is canceled when its caller's timeout has passed. A handler that
-    /// holds a [`Node`] keeps it running until [`Node::shutdown`].
+    /// holds a [`Node`] keeps it running until [`Node::shutdown`]. A stopping node lets running calls
+    /// finish, including their writes, and responds to new ones with [`CallError::Busy`].
     ///
     /// # Errors
     /// [`Disabled`](ErrorKind::Disabled) on a node without
@@ -163,9 +165,12 @@ impl Node {
         let permits = Arc::new(Semaphore::new(QUEUE_MAX));
         let stopped = self.inner.stopped.clone();
         let timers = self.inner.runtime.clone();
+        let gate = self.optional_feature::<StopGate>();
         let start = move |call: Call, timeout| {
             // Dropping the call reports that this member is busy.
-            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
+            let permit = Arc::clone(&permits).try_acquire_owned().ok();
+            let admitted = gate.as_deref().and_then(StopGate::admit_call);
+            let Some((permit, admitted)) = permit.zip(admitted) else {
                 return;
             };
             let request = Request {
@@ -180,7 +185,7 @@ impl Node {
                 let _context = timers.enter();
                 tokio::time::sleep(timeout)
             };
-            runtime.spawn(boxed(async move {
+            runtime.spawn(boxed(handle_call(admitted, async move {
                 let _permit = permit;
                 let mut running = Running(Some(call));
                 tokio::select! {
@@ -189,7 +194,7 @@ impl Node {
                     result = handler(request) => running.finish(result.map(Into::into)),
                     () = abandoned => {}
                 }
-            }));
+            })));
         };
         let mut state = self.feature::<PendingCalls>().state();
         if !state.is_closed {

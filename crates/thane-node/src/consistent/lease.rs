@@ -12,6 +12,7 @@ use super::acquire::is_transient;
 use super::partial::Hold;
 use super::{ConsistentError, ConsistentKv, SessionState};
 use crate::node::Node;
+use crate::stop_gate::Activity;
 use crate::suspension;
 use crate::task::boxed;
 
@@ -125,6 +126,11 @@ impl Lease {
         self.duration.saturating_sub(self.duration / RENEWALS)
     }
 
+    /// Makes a shutdown wait until the result is dropped.
+    pub(super) fn begin_release(&self) -> Activity {
+        self.kv.node().stop_gate().releases.begin()
+    }
+
     pub(super) async fn end(mut self) -> Result<(), ConsistentError> {
         self.renewing.abort();
         let ended = self.kv.end_session(self.session).await;
@@ -143,11 +149,12 @@ impl Drop for Lease {
     fn drop(&mut self) {
         self.renewing.abort();
         if !self.has_ended {
-            self.kv
-                .node()
-                .inner
-                .runtime
-                .spawn(boxed(end_abandoned(self.kv.clone(), self.session)));
+            let releasing = self.begin_release();
+            let ending = end_abandoned(self.kv.clone(), self.session);
+            self.kv.node().inner.runtime.spawn(boxed(async move {
+                ending.await;
+                drop(releasing);
+            }));
         }
     }
 }

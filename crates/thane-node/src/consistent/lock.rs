@@ -13,6 +13,7 @@ use super::contender::OVERTIME;
 use super::kv::key;
 use super::lease::Lease;
 use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Scope, Usage, lock_parts, waiters};
+use crate::stop_gate::Activity;
 use crate::task::boxed;
 use crate::{Error, Freshness, Node};
 
@@ -39,6 +40,7 @@ pub struct LockOptions {
     pub wait: Option<Duration>,
     /// A value that others can read, such as the holder's address.
     pub value: Bytes,
+    is_for_client: bool,
 }
 
 impl Default for LockOptions {
@@ -47,6 +49,7 @@ impl Default for LockOptions {
             lease: Duration::from_secs(10),
             wait: None,
             value: Bytes::new(),
+            is_for_client: false,
         }
     }
 }
@@ -73,6 +76,15 @@ impl LockOptions {
         self
     }
 
+    /// Marks a lock that this process holds on behalf of a client. It stays valid until the node has
+    /// stopped, and a stop does not wait for its handle.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn for_client(mut self) -> Self {
+        self.is_for_client = true;
+        self
+    }
+
     /// The end of a wait that begins now.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.wait.and_then(deadline_after)
@@ -92,6 +104,8 @@ pub struct Lock {
     fence: u64,
     /// Closes when the lock is lost.
     held: watch::Receiver<()>,
+    /// Dropped after the lease, so that a stop finds its release in progress.
+    _held: Option<Activity>,
 }
 
 impl Lock {
@@ -144,6 +158,9 @@ impl Lock {
     /// If the voters were unreachable for two thirds of the lease, this process has the remaining
     /// third to stop before another can acquire the lock. If an operator has deleted the key or
     /// ended the session, the next holder may already be running.
+    ///
+    /// This also completes when the node begins to [leave](Node::leave) or to
+    /// [shut down](Node::shutdown). The lock then stays taken until this handle is dropped.
     pub async fn lost(&self) {
         _ = self.held.clone().changed().await;
     }
@@ -154,6 +171,7 @@ impl Lock {
     /// [`ConsistentError::Undecided`] if the voters cannot decide. They then release the lock when
     /// its lease expires.
     pub async fn release(self) -> Result<(), ConsistentError> {
+        let _releasing = self.lease.begin_release();
         self.lease.end().await
     }
 }
@@ -194,10 +212,14 @@ pub(super) async fn acquire(
     let loss = lease.loss(Arc::clone(key), holder.fence);
     let revocation = revocation(kv.clone(), Arc::clone(key), holder);
     let stopped = kv.node().watch_stopped();
+    let gate = kv.node().stop_gate();
+    let stop_begins = gate.stop_begins();
+    let is_own = !options.is_for_client;
     kv.node().inner.runtime.spawn(boxed(async move {
         tokio::select! {
             biased;
             _ = stopped => {}
+            () = stop_begins, if is_own => {}
             () = expiry => {}
             () = loss => {}
             () = revocation => {}
@@ -208,6 +230,7 @@ pub(super) async fn acquire(
         lease,
         fence: holder.fence,
         held,
+        _held: is_own.then(|| gate.locks.begin()),
     })
 }
 

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::{AdmissionState, Inner};
 use crate::host::Host;
+use crate::stop_gate::StopGate;
 
 /// Receives the notifications of one built-in layer. Its methods run on the driver's task, so they
 /// must not block.
@@ -27,10 +28,6 @@ pub(crate) struct Features(Vec<(TypeId, Feature)>);
 
 type Feature = Arc<dyn Any + Send + Sync>;
 
-#[cfg_attr(
-    not(feature = "layers"),
-    expect(dead_code, reason = "only the built-in layers have state")
-)]
 impl Features {
     pub(super) fn insert<T: Any + Send + Sync>(&mut self, state: Arc<T>) {
         self.0.retain(|(id, _)| *id != TypeId::of::<T>());
@@ -42,6 +39,14 @@ impl Features {
     pub(crate) fn get<T: Any>(&self) -> Option<&Feature> {
         let found = self.0.iter().find(|(id, _)| *id == TypeId::of::<T>());
         found.map(|(_, state)| state)
+    }
+}
+
+impl Inner {
+    pub(crate) fn stop_gate(&self) -> &StopGate {
+        let gate = self.features.get::<StopGate>();
+        let gate = gate.and_then(|gate| gate.downcast_ref());
+        gate.unwrap_or_else(|| unreachable!("every registry starts with a gate"))
     }
 }
 
@@ -61,13 +66,15 @@ pub(crate) struct Registry {
 impl Registry {
     pub(crate) fn new(host: Host, admission: AdmissionState) -> Self {
         let admission = Arc::new(admission);
+        let mut features = Features::default();
+        features.insert(Arc::new(StopGate::default()));
         Self {
             start: Instant::now(),
             host,
             admission,
             #[cfg(feature = "layers")]
             pacer: Arc::default(),
-            features: Features::default(),
+            features,
             layers: BTreeMap::new(),
         }
     }

@@ -4,6 +4,7 @@ use thane_core::identity::{Exclusion, Role};
 use thane_core::{CommandError, Error, Node as Core};
 
 use super::Node;
+use crate::stop_gate::{Activity, StopGate};
 
 impl Node {
     /// Checks that this member's changes can reach its cluster. Methods that publish, write or send
@@ -34,6 +35,20 @@ impl Node {
              {reason}",
             self.name()
         ))))
+    }
+
+    pub(crate) fn stop_gate(&self) -> &StopGate {
+        self.inner.stop_gate()
+    }
+
+    /// Like [`Node::ensure_admitted`], but also fails if the node is stopping. A stop waits until the
+    /// result is dropped.
+    pub(crate) fn admit_write(&self) -> Result<Activity, CommandError> {
+        self.ensure_admitted()?;
+        if self.inner.stopped.borrow().is_some() {
+            return Err(CommandError::Stopped);
+        }
+        self.stop_gate().admit_write()
     }
 
     /// This member's role, if it requires identities. Otherwise roles are not enforced.

@@ -33,8 +33,7 @@ impl Node {
     ///
     /// Members forget events quickly when many arrive. This method therefore waits while the
     /// cluster is sending more than members can absorb, and concurrent callers take turns. Once
-    /// sent, an event reaches every live member, provided that this node keeps running for a moment:
-    /// see [`Node::finish_user_events`].
+    /// sent, an event reaches every live member, unless this node crashes first.
     ///
     /// A node that has just started waits up to 10 s for its first attempt to reach its
     /// [seeds](crate::Builder::seeds). If that fails, it is the only member that it knows of. To
@@ -51,12 +50,24 @@ impl Node {
         payload: impl Into<Bytes>,
         coalesce: Coalesce,
     ) -> Result<u64, CommandError> {
-        self.ensure_admitted()?;
+        let gate = self.stop_gate();
+        let is_announcing = || gate.is_announcing.load(Ordering::Relaxed);
+        let _running = if is_announcing() {
+            self.ensure_admitted()?;
+            None
+        } else {
+            Some(self.admit_write()?)
+        };
         let payload: Bytes = payload.into();
         let coalesce = coalesce == Coalesce::Yes;
         let send = async || {
             if self.inner.rejects_user_events.load(Ordering::Relaxed) {
                 return None;
+            }
+            if !is_announcing()
+                && let Err(refused) = gate.ensure_open()
+            {
+                return Some(Err(refused));
             }
             let event = Input::UserEvent {
                 name: name.to_owned(),
@@ -74,8 +85,8 @@ impl Node {
     }
 
     /// Rejects further user events, and waits up to `limit` until the accepted ones have been sent.
-    /// Call it before [`Node::shutdown`]. Returns the number of events that may not have reached
-    /// every member.
+    /// Returns the number of events that may not have reached every member. [`Node::leave`] and
+    /// [`Node::shutdown`] wait for them too.
     ///
     /// If the future is dropped, further events are still rejected.
     pub async fn finish_user_events(&self, limit: Duration) -> usize {

@@ -9,6 +9,7 @@ use thane_core::{CommandError, Error};
 use tokio::time::Instant;
 
 use super::Node;
+use crate::stop_gate::Requests;
 
 impl Node {
     pub(crate) fn ensure_running(&self) -> Result<(), CommandError> {
@@ -32,6 +33,12 @@ impl Node {
     /// Like [`Node::feature`], but for a feature that may be turned off.
     pub(crate) fn optional_feature<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
         Arc::clone(self.inner.features.get::<T>()?).downcast().ok()
+    }
+
+    /// Returns the handle with which a server makes a stop wait for its requests.
+    #[doc(hidden)]
+    pub fn requests(&self) -> Requests {
+        Requests(self.optional_feature().unwrap_or_default())
     }
 
     /// Wraps an error from one of Thane's own layers in the variant that the application has

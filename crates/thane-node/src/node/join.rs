@@ -1,4 +1,4 @@
-//! Joining a cluster, and leaving it.
+//! Joining a cluster, and removing its failed members.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::broadcast::TURN_MAX;
 use crate::addr::{self, JoinTarget};
 use crate::addresses::PeerAddresses;
 use crate::driver::{Command, Search, SeedSource};
-use crate::error::{ForceLeaveError, JoinError, LeaveError};
+use crate::error::{ForceLeaveError, JoinError};
 
 /// How often a node that is waiting to join checks its progress.
 const SEARCH_CHECK: Duration = Duration::from_millis(20);
@@ -249,25 +249,6 @@ impl Node {
                 .await;
         }
         self.read(Core::foreign_seeds).await.unwrap_or_default()
-    }
-
-    /// Leaves the cluster gracefully: announces the leave and waits until it has propagated. The
-    /// node keeps running afterward to respond to probes and queries, so stop it with
-    /// [`Node::shutdown`]. It cannot join again.
-    ///
-    /// Does nothing if the node has already left. If the future is dropped, the leave continues.
-    ///
-    /// # Errors
-    /// [`LeaveError::InProgress`] while another leave is in progress, or [`LeaveError::Stopped`].
-    pub async fn leave(&self) -> Result<(), LeaveError> {
-        let left = self.carry_out(Input::Leave, |outcome| match outcome {
-            Outcome::Leave => Ok(()),
-            other => Err(other),
-        });
-        left.await.map_err(|refused| match refused {
-            CommandError::LeaveInProgress => LeaveError::InProgress,
-            _ => LeaveError::Stopped,
-        })
     }
 
     /// Announces that a failed member has left permanently. [`Prune::Erase`] also removes it from

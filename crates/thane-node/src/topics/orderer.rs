@@ -20,7 +20,7 @@ use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::consistent::{Command, SessionId};
+use thane_core::consistent::{Command, SessionId, Step};
 use thane_core::topics::limits::{BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX, TOPICS_MAX};
 use thane_core::{CommandError, Error, ErrorCode, ErrorKind};
 use tokio::sync::{mpsc, oneshot};
@@ -204,7 +204,7 @@ impl Topic {
         if !self.node.feature::<Orderer>().orders(&self.name) {
             return None;
         }
-        self.node.ensure_admitted().ok()?;
+        let running = self.node.admit_write().ok()?;
         let ticket = self.ticket();
         if !fits_one_batch(payloads) || ticket.is_crowded() {
             return None;
@@ -216,6 +216,7 @@ impl Topic {
         let topic = self.clone();
         let payloads = payloads.to_vec();
         Some(async move {
+            let _running = running;
             let Ok(outcome) = outcome.await else {
                 // The topic was replaced by one without a total order.
                 topic.node.feature::<Orderer>().note(&topic.name, false);
@@ -323,6 +324,11 @@ pub(crate) struct KeysWrite {
     pub(crate) released: Vec<SessionId>,
 }
 
+fn only_reads(command: &Command) -> bool {
+    let reads = |step: &Step| matches!(step, Step::Get(_) | Step::GetTree(_) | Step::Check { .. });
+    matches!(command, Command::Transact(steps) if steps.iter().all(reads))
+}
+
 impl Node {
     /// Queues a write in the place of a ticket. The future returns the revision of its first command,
     /// or an error that states whether the write may have been committed.
@@ -332,6 +338,11 @@ impl Node {
         write: KeysWrite,
     ) -> Result<impl Future<Output = Result<u64, CommandError>> + use<>, CommandError> {
         self.ensure_admitted()?;
+        let running = if write.patience == Patience::Release || only_reads(&write.effect) {
+            self.stop_gate().writes.begin()
+        } else {
+            self.admit_write()?
+        };
         let size = write.commands.iter().map(Bytes::len).sum::<usize>();
         if size > MESSAGE_BYTES_MAX {
             return Err(self.layer_error(Error::invalid(format!(
@@ -347,7 +358,8 @@ impl Node {
             ..waiting
         };
         ticket.submit(waiting, write.turn, Some(write.effect))?;
-        Ok(async {
+        Ok(async move {
+            let _running = running;
             let published = outcome.await.map_err(|_dropped| CommandError::Stopped)?;
             Ok(published?.first)
         })

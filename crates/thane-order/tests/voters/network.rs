@@ -4,6 +4,7 @@ mod overload;
 mod partial;
 mod renewals;
 mod slow_voter;
+mod stop;
 
 use std::time::Duration;
 

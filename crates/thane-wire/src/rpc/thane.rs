@@ -23,6 +23,7 @@ use super::kv::{
     FindKeys, KeyEntry, KeySpaces, KeyUpdates, KeysStatus, ReadKeySpaces, ReadKeys, SelectKeys,
     WatchKeys, WriteKeys, Written,
 };
+use super::leave::ForceNextLeave;
 use super::member_keys::{
     CheckKeyChange, DistrustMemberKey, ForceKeyChange, MemberKey, MemberKeys, RenewMemberKey,
     TrustMemberKey,
@@ -337,6 +338,7 @@ commands! {
     "hold-service"        HoldService       -> HeldService, Long;
     "renew-session"       RenewSession      -> RenewedSession, Long => NeedsLocks;
     "adopt-log"           AdoptLog          -> Adoption, Long;
+    "force-next-leave"    ForceNextLeave    -> ();
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {
@@ -366,7 +368,7 @@ macro_rules! nothing {
 }
 
 nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress, Reload }
-nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus, CheckReady, CheckKeyChange, ReadTokenClock }
+nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus, CheckReady, CheckKeyChange, ReadTokenClock, ForceNextLeave }
 
 #[cfg(test)]
 mod tests {

@@ -31,6 +31,7 @@ mod runtimes;
 mod services;
 mod slow_lines;
 mod snapshots;
+mod stop;
 mod test_network;
 mod typed_errors;
 

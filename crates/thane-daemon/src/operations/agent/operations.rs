@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde_json::Value;
 use thane::access::{Kind, Level, Need};
 use thane::{Error, Freshness, Tags};
-use thane_wire::rpc::{CheckReady, PageAddress, Reload, Reloaded, Stats};
+use thane_wire::rpc::{CheckReady, ForceNextLeave, PageAddress, Reload, Reloaded, Stats};
 
-use super::{Agent, Leaving, stopping};
+use super::{Agent, stopping};
 use crate::metrics::Metrics;
 use crate::operations::{Context, Operation, View};
 use crate::replicas::Replicas;
@@ -23,7 +23,7 @@ impl Operation for CheckReady {
 
     async fn run(self, cx: Context<'_>) -> Result<bool, Error> {
         let node = cx.node();
-        Ok(cx.agent().leaving() == Leaving::NotYet
+        Ok(!node.is_stopping()
             && node.ensure_admitted().is_ok()
             && Replicas::read(node)
                 .await
@@ -54,7 +54,10 @@ impl Operation for Join<'_> {
 
 /// Leaves the cluster, and then stops the agent.
 #[derive(Debug)]
-pub(crate) struct Leave;
+pub(crate) struct Leave {
+    /// Whether to leave even if no member takes the data that only this one has.
+    pub(crate) force: bool,
+}
 
 /// Stops the agent when dropped. The front end holds it until the client has received the response.
 #[derive(Debug)]
@@ -73,12 +76,23 @@ impl Operation for Leave {
 
     async fn run(self, cx: Context<'_>) -> Result<ShutdownGuard, Error> {
         let agent = Arc::clone(cx.agent());
+        thane::exempt_current_call();
         // A separate task, so that the agent leaves and stops even if the client disconnects.
-        let leaving = tokio::spawn(async move {
-            agent.node.hand_over_leadership().await;
-            agent.leave().await.map(|()| ShutdownGuard(agent))
-        });
-        leaving.await.map_err(|_cancelled| stopping())?
+        let leaving = async move { agent.leave(self.force).await.map(|()| ShutdownGuard(agent)) };
+        tokio::spawn(leaving)
+            .await
+            .map_err(|_cancelled| stopping())?
+    }
+}
+
+/// Only checks the permission. The RPC server remembers the request for its connection.
+impl Operation for ForceNextLeave {
+    type Output = ();
+    const VIEW: View = Leave::VIEW;
+    const PERMISSION: Option<(Kind, Level)> = Leave::PERMISSION;
+
+    async fn run(self, _cx: Context<'_>) -> Result<(), Error> {
+        Ok(())
     }
 }
 

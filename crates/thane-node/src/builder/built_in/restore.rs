@@ -49,6 +49,11 @@ impl Builder {
             claim_for_cell(&mut **storage, &config, settings.voters.as_deref())?;
         }
         let has_operator = !settings.operator_keys.is_empty();
+        // Decided only now, because `Builder::configure` can turn layers on too.
+        if !(config.kv || config.topics || config.services || config.cell.is_some() || has_operator)
+        {
+            thane_core::handover::disable(&mut config);
+        }
         let store = Kv::default();
         let shared = Kv::shared();
         let system = Kv::system();

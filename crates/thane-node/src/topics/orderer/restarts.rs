@@ -17,8 +17,8 @@ const BEHIND_MAX: u64 = 32;
 
 impl Node {
     /// Transfers the leadership of every group that this node leads to the most current other
-    /// voter. Call this before stopping a voter, so that writes do not have to wait for an election
-    /// timeout.
+    /// voter, so that writes do not have to wait for an election timeout when it stops. [`Node::leave`]
+    /// and [`Node::shutdown`] do this too.
     ///
     /// Returns immediately if this node is not a leader, and gives up after 4 s.
     pub async fn hand_over_leadership(&self) {
