@@ -374,8 +374,9 @@ impl Node {
     /// Sends a user event to every member, and to the local application. Returns its Lamport time.
     ///
     /// # Errors
-    /// Fails without sending anything if the event is too large or the cluster cannot absorb
-    /// another event yet ([`CommandError::NotYet`]).
+    /// Fails without sending anything if the event is too large, the cluster cannot absorb another
+    /// event yet ([`CommandError::NotYet`]), or this node holds too many already
+    /// ([`CommandError::CutOff`]).
     pub fn user_event(
         &mut self,
         now: Time,
@@ -383,17 +384,7 @@ impl Node {
         payload: &[u8],
         coalesce: bool,
     ) -> Result<u64, CommandError> {
-        self.input(now, |node| {
-            node.serf
-                .user_events
-                .send(&mut node.cx, name, payload, coalesce)
-        })
-    }
-
-    /// The number of this node's user events that it is still sending. If it stops now, they may not
-    /// reach every member.
-    pub fn user_events_being_sent(&self) -> usize {
-        self.cx.events_being_sent()
+        self.input(now, |node| node.send_user_event(name, payload, coalesce))
     }
 
     /// Replaces this node's tags and announces them. Completes with [`crate::Outcome::SetTags`].
@@ -710,6 +701,8 @@ impl Node {
                 self.review_udp();
                 self.cx.keep_in_touch();
                 self.review_line();
+                self.review_event_reach();
+                self.serf.user_events.probe_tick(&mut self.cx);
             }
             Timer::LineTest => {
                 let voters = raft_log::active_voters(&self.cx, &self.layers);
@@ -736,7 +729,11 @@ impl Node {
                 .gossip_tick(&mut self.cx, &mut self.layers),
             Timer::SpreadNow => Dissemination::spread_delayed(&mut self.cx),
             Timer::Rush => self.dissemination.rush_tick(&mut self.cx),
-            Timer::Receipts => self.cx.request_receipts(),
+            Timer::Receipts => {
+                self.cx.request_receipts();
+                self.review_event_reach();
+            }
+            Timer::LateEvents => self.serf.user_events.visit_peers(&mut self.cx),
             Timer::MissingEvents => {
                 let may_compare = self.may_compare();
                 self.serf

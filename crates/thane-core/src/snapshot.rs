@@ -26,9 +26,11 @@
 //! * `# declined: TIME`: events up to this time count as history.
 //! * `# declined: TIME DIGEST...`: the whole history of one such time, so any other event with that
 //!   time is new. Ignored once the declined time rises.
+//! * `# seen: v1 ...`: an entry of the event ledger, which replaces any earlier one with the same key.
 //!
 //! Source: Serf `snapshot.go`.
 
+pub(crate) mod ledger;
 mod recognise;
 mod seen;
 mod skipped;
@@ -41,6 +43,8 @@ use thane_wire::CollectExt;
 pub use thane_wire::snapshot::SkippedLine;
 use thane_wire::snapshot::{self, Line, LineError, address_text};
 
+use self::ledger::Ledger;
+pub use self::ledger::LedgerEntry;
 pub use self::recognise::is_snapshot;
 pub(crate) use self::seen::SEEN_MAX;
 use self::seen::Seen;
@@ -194,6 +198,9 @@ pub struct SnapshotLog {
     lost: BTreeMap<String, String>,
     seen: Seen,
     skipped: Skipped,
+    ledger: Ledger,
+    /// The version of the ledger in the file, including the pending lines.
+    ledger_written: u64,
     marks: Marks,
     /// The marks in the file, including the pending lines.
     written: Marks,
@@ -238,6 +245,7 @@ impl SnapshotLog {
         _ = log.seen.take_given_up();
         _ = log.skipped.take_unwritten();
         log.written = log.marks;
+        log.ledger_written = log.ledger.version();
         let (event, declined) = log.dealt_with();
         log.marks.event = event;
         log.decline(declined);
@@ -282,6 +290,7 @@ impl SnapshotLog {
                     self.lost.clear();
                     self.seen.clear();
                     self.skipped = Skipped::default();
+                    self.ledger = Ledger::default();
                     self.marks.declined = 0;
                 }
                 _ => {}
@@ -291,6 +300,12 @@ impl SnapshotLog {
     }
 
     fn read_remark(&mut self, text: &str) {
+        if let Some(entry) = text
+            .strip_prefix(ledger::PREFIX)
+            .and_then(LedgerEntry::parse)
+        {
+            return self.ledger.apply(entry);
+        }
         let Some((what, rest)) = text.split_once(": ") else {
             return;
         };
@@ -428,6 +443,22 @@ impl SnapshotLog {
         }
     }
 
+    /// Records the result of [`Node::event_ledger_since`](crate::Node::event_ledger_since). Without it, a
+    /// restarted node drops the late events of members that were cut off while it restarted.
+    pub fn record_ledger(&mut self, entries: Vec<LedgerEntry>) {
+        if !self.left || self.rejoin_after_leave {
+            for entry in entries {
+                self.ledger.apply(entry);
+            }
+        }
+    }
+
+    /// Returns the text for [`RestoreEventLedger`](crate::ExtendedInput::RestoreEventLedger), if there is
+    /// a ledger.
+    pub fn ledger_text(&self) -> Option<String> {
+        (!self.ledger.is_empty()).then(|| self.ledger.to_text())
+    }
+
     fn mark(&mut self, marks: Marks) {
         self.decline(marks.declined);
         self.marks = Marks {
@@ -501,6 +532,8 @@ impl SnapshotLog {
             self.lost.clear();
             self.seen.clear();
             self.skipped = Skipped::default();
+            self.ledger = Ledger::default();
+            self.ledger_written = 0;
         }
         self.write(Line::Leave);
         // Reading a leave discards the clocks before it, so write them again after it. Differs from
@@ -568,6 +601,11 @@ impl SnapshotLog {
     pub fn to_append(&mut self) -> &[u8] {
         let new = self.marks;
         let old = self.written;
+        // These come first, so that a truncated file never lists a delivered event as missing.
+        let written = std::mem::replace(&mut self.ledger_written, self.ledger.version());
+        for entry in self.ledger.since(written) {
+            self.write(Line::Comment(&ledger_remark(&entry)));
+        }
         // This line precedes the clock, so that a file truncated between the two does not look as
         // if Serf wrote it. It is written even with no event to record, since the file may contain
         // events that have since been evicted.
@@ -607,6 +645,7 @@ impl SnapshotLog {
         !self.waiting.is_empty()
             || self.seen.has_unwritten()
             || self.skipped.has_unwritten()
+            || self.ledger.version() != self.ledger_written
             || self.marks != self.written
             || self.must_compact
     }
@@ -624,7 +663,8 @@ impl SnapshotLog {
     /// Whether the file has grown enough to be replaced by [`SnapshotLog::compacted`].
     pub fn wants_compaction(&self) -> bool {
         let members = self.alive.len() + self.failed.len() + self.lost.len();
-        self.file_bytes > COMPACTION_BYTES_MIN.max(BYTES_PER_MEMBER_MAX * members as u64)
+        let allowed = COMPACTION_BYTES_MIN.max(BYTES_PER_MEMBER_MAX * members as u64);
+        self.file_bytes > allowed + 2 * self.ledger.bytes()
     }
 
     /// Returns the compacted text of the current file and all pending lines. After replacing the
@@ -653,6 +693,9 @@ impl SnapshotLog {
             incarnation,
             declined,
         } = self.marks;
+        for entry in self.ledger.since(0) {
+            _ = lines(Line::Comment(&ledger_remark(&entry)), &mut text);
+        }
         if !self.seen.is_empty() {
             _ = lines(Line::Comment(&declined_remark(declined)), &mut text);
         }
@@ -685,12 +728,17 @@ impl SnapshotLog {
         self.must_compact = false;
         _ = self.seen.take_given_up();
         self.written = self.marks;
+        self.ledger_written = self.ledger.version();
     }
 
     /// The number of records that could not be written because of a line break in a member's name.
     pub fn unwritable(&self) -> u64 {
         self.unwritable
     }
+}
+
+fn ledger_remark(entry: &LedgerEntry) -> String {
+    format!("{}{entry}", ledger::PREFIX)
 }
 
 fn lost_remark(name: &str, addr: &str) -> String {

@@ -45,6 +45,8 @@ pub(crate) enum Timer {
     Receipts,
     /// Look for user events that did not arrive.
     MissingEvents,
+    /// Offer late user events to the next member, or ask it for missing ones.
+    LateEvents,
     /// Stop holding the user events that have arrived during a join.
     HeldEvents,
     /// Fetch the user events that a join has left out.

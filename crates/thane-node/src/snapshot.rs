@@ -12,7 +12,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use thane_core::snapshot::{Marks, Peer, Record, Restored, SeenEvent, SnapshotLog, is_snapshot};
+use thane_core::snapshot::{
+    LedgerEntry, Marks, Peer, Record, Restored, SeenEvent, SnapshotLog, is_snapshot,
+};
 use thane_core::{Event, Measure, Measurements};
 use tokio::sync::oneshot;
 
@@ -146,6 +148,11 @@ impl Opened {
         self.log.restored_with_self(own_name)
     }
 
+    /// The record of the user events that the previous run has received, if there is one.
+    pub(crate) fn ledger_text(&self) -> Option<String> {
+        self.log.ledger_text()
+    }
+
     /// Starts the writer thread.
     pub(crate) fn start(self) -> Result<SnapshotWriter, StartError> {
         let (records, received) = sync_channel(RECORDS_MAX);
@@ -186,6 +193,7 @@ impl Opened {
             finished,
             marks: Marks::default(),
             skipped_version: 0,
+            ledger_version: 0,
             given_up: 0,
             lost: 0,
             left: false,
@@ -201,6 +209,7 @@ impl Opened {
 enum Change {
     Record(Record),
     Skipped(Vec<SeenEvent>),
+    Ledger(Vec<LedgerEntry>),
 }
 
 impl From<Record> for Change {
@@ -220,6 +229,8 @@ pub(crate) struct SnapshotWriter {
     marks: Marks,
     /// The version of the skipped events most recently sent to the thread.
     skipped_version: u64,
+    /// The same for the event ledger.
+    ledger_version: u64,
     /// The number of lost members that the node had given up on at the last check.
     given_up: u64,
     lost: u64,
@@ -250,6 +261,10 @@ impl SnapshotWriter {
 
     /// Records the node's progress, and resends the full state if records were dropped.
     pub(crate) fn catch_up(&mut self, core: &thane_core::Node) {
+        let (entries, version) = core.event_ledger_since(self.ledger_version);
+        if !entries.is_empty() && self.hand_over(Change::Ledger(entries)) {
+            self.ledger_version = version;
+        }
         let marks = core.marks();
         if marks != self.marks && self.hand_over(Record::Marks(marks)) {
             self.marks = marks;
@@ -369,6 +384,7 @@ impl Writer {
                     match change {
                         Change::Record(record) => self.log.record(record),
                         Change::Skipped(events) => self.log.record_skipped(&events),
+                        Change::Ledger(entries) => self.log.record_ledger(entries),
                     }
                     self.log_unwritable();
                     if is_leave {

@@ -77,6 +77,7 @@ struct Writer {
     bytes: usize,
     marks: Marks,
     skipped_version: u64,
+    ledger_version: u64,
     trouble: Option<Duration>,
     retry_at: Time,
     last_flush: Option<Time>,
@@ -221,6 +222,7 @@ impl Disk {
             bytes: found.whole_bytes,
             marks: Marks::default(),
             skipped_version: 0,
+            ledger_version: 0,
             trouble: None,
             retry_at: Time::ZERO,
             last_flush: None,
@@ -325,6 +327,10 @@ impl Engine<'_> {
         if let Some(disk) = &mut it.disk {
             let restored = disk.open(&it.config.name);
             node.restore(now, restored);
+            if let Some(text) = disk.writer.as_ref().and_then(|it| it.log.ledger_text()) {
+                let input = thane_core::ExtendedInput::RestoreEventLedger { text };
+                node.handle(now, input.into());
+            }
         }
     }
 
@@ -366,6 +372,9 @@ impl Engine<'_> {
         let Some(writer) = &mut disk.writer else {
             return;
         };
+        let (entries, version) = node.event_ledger_since(writer.ledger_version);
+        writer.log.record_ledger(entries);
+        writer.ledger_version = version;
         let marks = node.marks();
         if marks != writer.marks {
             writer.log.record(Record::Marks(marks));

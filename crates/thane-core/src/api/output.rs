@@ -340,6 +340,15 @@ pub enum CommandError {
     /// The encoded tags exceed 512 bytes.
     #[error("Encoded length of tags exceeds limit of 512 bytes")]
     TagsTooLarge,
+    /// This node reaches no other member, and holds as many user events for them as it can.
+    #[error(
+        "this member is cut off and already holds {limit} user events for the others, so this one \
+         was not sent; restore the connection, or force-leave the members that are permanently gone"
+    )]
+    CutOff {
+        /// The limit.
+        limit: usize,
+    },
 }
 
 /// Applications know the built-in layers by the settings that enable them, not by their numbers on
@@ -380,9 +389,9 @@ impl From<CommandError> for thane_wire::Error {
             CommandError::TagsTooLarge => Self::coded(ErrorCode::TagsTooLarge, message),
             CommandError::NeverFits { .. } => Self::invalid(message),
             CommandError::NotSupported | CommandError::NoLayer { .. } => Self::disabled(message),
-            CommandError::TooManyQueries { .. } | CommandError::NotYet { .. } => {
-                Self::overloaded(message)
-            }
+            CommandError::TooManyQueries { .. }
+            | CommandError::NotYet { .. }
+            | CommandError::CutOff { .. } => Self::overloaded(message),
             CommandError::Layer(_) => Self::internal(message),
         }
     }

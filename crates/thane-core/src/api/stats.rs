@@ -292,15 +292,15 @@ counters! {
     user_events_duplicate,
     /// User events dropped because they were too old to check for duplicates.
     user_events_too_old,
-    /// User events dropped because they predate a join without replay, or their Lamport time was
-    /// evicted.
+    /// User events dropped because they predate a join without replay, their Lamport time was evicted,
+    /// or they were late and a newer event had replaced them.
     user_events_unwanted,
     /// User events that this member sent again because other members mistook them for old events.
     user_events_sent_again,
     /// Lamport times evicted from the user event buffer because it used too much memory.
     user_event_times_given_up,
     /// User events that never arrived and can no longer be fetched, estimated from gaps in their
-    /// Lamport times.
+    /// numbers and Lamport times.
     user_events_missed,
     /// New queries accepted.
     queries_accepted,

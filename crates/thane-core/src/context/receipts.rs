@@ -9,6 +9,9 @@
 //! with prompt receipts and shrinks with late or missing ones, so the sender settles at the rate that
 //! its line carries.
 //!
+//! Silence is not congestion. If no member sends a receipt at all, this node is cut off. The application
+//! then no longer waits, and up to [`CUT_OFF_EVENTS_MAX`] events stay here until a member responds.
+//!
 //! A member that has announced a [slow line](super::slow_lines) cannot afford gossip as well. It sends
 //! only the confirmer's copy, at the rate of that line, and the confirmer spreads it.
 
@@ -49,6 +52,19 @@ const FOLLOW_UPS_MAX: usize = 3;
 /// The timeout doubles at most this often, which is enough for the longest supported queue.
 const DOUBLINGS_MAX: u32 = 4;
 
+/// This node counts as cut off after this many timeouts in a row during which no packet has arrived. They
+/// take about 2 s.
+const SILENT_TIMEOUTS: u32 = 3;
+/// The same if other packets do arrive, as on a side with several members. These take 4.5 s, so a receipt
+/// that is merely stuck in the longest supported queue arrives first.
+const UNANSWERED_TIMEOUTS: u32 = 4;
+/// One timeout is enough if no packet at all has arrived for this many probe intervals.
+const SILENT_PROBES: u32 = 2;
+/// Maximum number of overdue packets whose acks are still recognized: a full window of large events.
+const OVERDUE_MAX: usize = WINDOW_MAX / 2;
+/// Maximum number of events that a member accepts while it is cut off.
+pub(crate) const CUT_OFF_EVENTS_MAX: usize = 512;
+
 /// The events of this node that have no receipt yet.
 #[derive(Debug)]
 pub(crate) struct Receipts {
@@ -63,6 +79,7 @@ pub(crate) struct Receipts {
     fastest: Option<Duration>,
     /// The number of timeouts since the last receipt.
     timeouts: u32,
+    silence: Silence,
     /// Whether events were left unsent at the last opportunity.
     is_behind: bool,
     /// How many of the events were accepted before the line turned slow.
@@ -75,6 +92,17 @@ struct Packet {
     seq: u32,
     sent: Time,
     events: Vec<Arc<Message>>,
+}
+
+/// The timeouts since the last receipt that congestion does not explain.
+#[derive(Debug, Default)]
+struct Silence {
+    /// Those during which no packet has arrived.
+    total: u32,
+    /// Those without a sign of a slow line.
+    unanswered: u32,
+    /// The sequence numbers of the packets that have timed out.
+    overdue: Vec<u32>,
 }
 
 /// Maximum number of events without a receipt.
@@ -121,6 +149,7 @@ impl Default for Receipts {
             choice: Choice::default(),
             fastest: None,
             timeouts: 0,
+            silence: Silence::default(),
             is_behind: false,
             backlog: 0,
             is_scheduled: false,
@@ -140,7 +169,7 @@ impl Receipts {
     }
 
     /// The number of events without a receipt.
-    pub(super) fn unconfirmed(&self) -> usize {
+    pub(crate) fn unconfirmed(&self) -> usize {
         self.unsent.len() + self.events_in_flight()
     }
 
@@ -149,6 +178,12 @@ impl Receipts {
         let in_flight = self.in_flight.iter().flat_map(|it| &it.events);
         let events = self.unsent.iter().chain(in_flight);
         events.map(|event| event.len() as u64).sum()
+    }
+
+    /// Stops sending the waiting events that reach the other members in another way. The predicate gets
+    /// Serf's message, with its type byte.
+    pub(crate) fn withdraw(&mut self, is_withdrawn: impl Fn(&[u8]) -> bool) {
+        self.unsent.retain(|event| !is_withdrawn(&event[1..]));
     }
 
     /// Whether the last packet has gone unacknowledged for so long that a bare ping should follow it.
@@ -172,7 +207,11 @@ impl Receipts {
     /// Handles an ack. Returns whether it is a receipt.
     pub(crate) fn acked(&mut self, seq: u32, now: Time) -> bool {
         let Some(position) = self.in_flight.iter().position(|it| it.seq == seq) else {
-            return false;
+            let is_overdue = self.silence.overdue.contains(&seq);
+            if is_overdue {
+                (self.silence.total, self.silence.unanswered) = (0, 0);
+            }
+            return is_overdue;
         };
         // This packet has overtaken the earlier ones, so they are probably lost.
         self.send_again(position, now);
@@ -182,7 +221,7 @@ impl Receipts {
         let round_trip = now.since(packet.sent);
         let fastest = self.fastest.map_or(round_trip, |it| it.min(round_trip));
         self.fastest = Some(fastest);
-        self.timeouts = 0;
+        self.reset_timeouts();
         self.backlog = self.backlog.saturating_sub(packet.events.len());
         if round_trip > fastest + QUEUEING_MAX {
             self.window.shrink(WINDOW_MIN, packet.sent, now);
@@ -202,12 +241,36 @@ impl Receipts {
         }
     }
 
-    /// Starts over with another confirmer if the oldest packet is overdue.
-    fn check_timeout(&mut self, now: Time, round_trip: Duration) {
+    /// Keeps all events until a member is live again.
+    fn suspend(&mut self, now: Time) {
+        self.send_again(self.in_flight.len(), now);
+        self.reset_timeouts();
+        self.fastest = None;
+    }
+
+    fn reset_timeouts(&mut self) {
+        self.timeouts = 0;
+        self.silence = Silence::default();
+    }
+
+    /// Starts over with another confirmer if the oldest packet is overdue. `is_slow` means that a line on
+    /// the way may be congested.
+    fn check_timeout(&mut self, now: Time, round_trip: Duration, last_packet: Time, is_slow: bool) {
         let round_trip = round_trip.max(self.fastest.unwrap_or_default());
         let timeout = 2 * round_trip + TIMEOUT * 2_u32.pow(self.timeouts);
-        let is_overdue = |packet: &Packet| now.since(packet.sent) >= timeout;
-        if self.in_flight.front().is_some_and(is_overdue) {
+        let oldest = self.in_flight.front().map(|packet| packet.sent);
+        if let Some(sent) = oldest.filter(|sent| now.since(*sent) >= timeout) {
+            let count =
+                |count: u32, applies: bool| if applies { count.saturating_add(1) } else { 0 };
+            let silence = &mut self.silence;
+            silence.total = count(silence.total, last_packet <= sent);
+            silence.unanswered = count(silence.unanswered, !is_slow);
+            silence
+                .overdue
+                .extend(self.in_flight.iter().map(|it| it.seq));
+            let excess = silence.overdue.len().saturating_sub(OVERDUE_MAX);
+            silence.overdue.drain(..excess);
+
             self.send_again(self.in_flight.len(), now);
             self.timeouts = DOUBLINGS_MAX.min(self.timeouts + 1);
             self.choice.move_on(now);
@@ -235,8 +298,40 @@ impl Receipts {
 }
 
 impl Context {
+    pub(crate) fn uses_receipts(&self) -> bool {
+        !self.config.gossip_interval.is_zero() && self.uses_ring()
+    }
+
+    /// Whether this node has been in a cluster, and no member of it is live or confirms its events.
+    pub(crate) fn reaches_nobody(&self) -> bool {
+        let silence = &self.receipts.silence;
+        let is_silent = silence.total >= SILENT_TIMEOUTS
+            || silence.unanswered >= UNANSWERED_TIMEOUTS
+            || self.receipts.timeouts > 0 && self.receives_nothing();
+        self.uses_receipts() && (is_silent || self.has_lost_all_peers())
+    }
+
+    fn has_lost_all_peers(&self) -> bool {
+        self.has_cluster && !self.detector_has_peers()
+    }
+
+    fn receives_nothing(&self) -> bool {
+        let silence = self.config.probe_interval * SILENT_PROBES;
+        !silence.is_zero() && self.now.since(self.last_packet) >= silence
+    }
+
+    /// Continues to send the events that have waited for a live member.
+    pub(crate) fn resume_receipts(&mut self) {
+        if self.receipts.unconfirmed() > 0 && self.detector_has_peers() {
+            self.schedule_receipts();
+        }
+    }
+
     /// Whether the next event of this node is left to the confirmer, instead of being gossiped.
     pub(super) fn leaves_event_to_confirmer(&mut self) -> bool {
+        if self.reaches_nobody() {
+            return true;
+        }
         if self.is_own_line_slow() {
             return self.confirmer().is_some();
         }
@@ -256,6 +351,10 @@ impl Context {
 
     /// Sends an event of this node to the confirmer until a receipt arrives.
     pub(super) fn send_to_confirmer(&mut self, event: Arc<Message>) {
+        // Only a member whose peers have all crashed or left accepts more.
+        if self.receipts.unsent.len() >= CUT_OFF_EVENTS_MAX {
+            self.receipts.unsent.pop_front();
+        }
         self.receipts.unsent.push_back(event);
         self.schedule_receipts();
     }
@@ -268,17 +367,32 @@ impl Context {
         if !is_in_series && self.doubts_udp() {
             self.receipts.window.size = WINDOW_MIN;
         }
-        if self.confirmer().is_some() {
+        if self.confirmer().is_some() || self.uses_receipts() && self.suspects_outage() {
             self.send_to_confirmer(event);
         }
+    }
+
+    /// Whether the lack of a confirmer is due to an outage, as opposed to what the members support.
+    fn suspects_outage(&self) -> bool {
+        self.detector_has_peers() && self.receives_nothing()
     }
 
     /// Sends the waiting events to the confirmer, as far as the window allows.
     pub(crate) fn request_receipts(&mut self) {
         self.receipts.is_scheduled = false;
+        if self.has_lost_all_peers() {
+            return self.receipts.suspend(self.now);
+        }
         let round_trip = self.usual_round_trip().max(self.line_delay());
-        self.receipts.check_timeout(self.now, round_trip);
+        let confirmer = self.confirmer();
+        let is_slow = self.is_line_delayed() || confirmer.is_some_and(|id| self.is_path_slow(id));
+        self.receipts
+            .check_timeout(self.now, round_trip, self.last_packet, is_slow);
         let Some(confirmer) = self.confirmer() else {
+            if self.suspects_outage() && self.receipts.unconfirmed() > 0 {
+                self.receipts.timeouts = self.receipts.timeouts.max(1);
+                return self.schedule_receipts();
+            }
             return self.gossip_unconfirmed();
         };
         while self.may_request_receipt(confirmer) {
@@ -296,6 +410,7 @@ impl Context {
         } else {
             // Only bare pings can remain.
             self.receipts.in_flight.clear();
+            self.receipts.reset_timeouts();
         }
     }
 
@@ -304,6 +419,7 @@ impl Context {
         let receipts = &mut self.receipts;
         receipts.is_behind = false;
         receipts.backlog = 0;
+        receipts.reset_timeouts();
         let in_flight = receipts.in_flight.drain(..).flat_map(|it| it.events);
         for event in in_flight.chain(receipts.unsent.drain(..)) {
             self.events.queue_ours(event);

@@ -80,6 +80,15 @@ impl Context {
             .inspect_err(|_not_yet| self.counters.messages_put_off += 1)
     }
 
+    /// Makes the application wait until a member confirms an earlier event.
+    pub(crate) fn put_off_event(&mut self) -> CommandError {
+        self.counters.messages_put_off += 1;
+        CommandError::NotYet {
+            what: "user events",
+            retry_after: self.config.gossip_interval.mul_f64(RUSH_GAP),
+        }
+    }
+
     fn wait_to_send(&mut self, queue: Queue) -> Result<(), CommandError> {
         let (what, waiting, remembered, pace) = match queue {
             Queue::Queries => (
@@ -96,6 +105,10 @@ impl Context {
             ),
         };
         if self.config.gossip_interval.is_zero() || !self.detector_has_peers() {
+            return Ok(());
+        }
+        // Nothing leaves this node meanwhile, and the events are paced once a member responds.
+        if queue == Queue::Events && self.reaches_nobody() {
             return Ok(());
         }
         let mut retry_after = pace.wait(self.now, self.allowance(remembered));

@@ -146,6 +146,9 @@ impl Node {
                 self.expect_join(now, Duration::from_millis(timeout_ms));
             }
             ExtendedInput::SkipEarlierEvents => self.skip_earlier_events(now),
+            ExtendedInput::RestoreEventLedger { text } => {
+                self.input(now, |node| node.restore_event_ledger(&text));
+            }
             ExtendedInput::Log(command) => self.input(now, |node| node.command_log(command)),
             ExtendedInput::AllowCallers { connections } => self.allow_callers(now, connections),
             ExtendedInput::StreamProgress { stream } => {

@@ -51,12 +51,17 @@ pub enum ExtendedInput {
     /// The node's first join will skip earlier user events. They are then skipped even if another
     /// member starts the first state exchange. A join with [`Replay::Old`](crate::Replay::Old) cancels this.
     SkipEarlierEvents,
+    /// Restores which user events the previous run has received. It follows [`Input::Restore`].
+    RestoreEventLedger {
+        /// The result of [`SnapshotLog::ledger_text`](crate::snapshot::SnapshotLog::ledger_text).
+        text: String,
+    },
 }
 
 // Recordings contain these numbers, so they must never change.
 wire! {
     enum ExtendedInput { 64 ExpectJoin { timeout_ms }, 65 StreamProgress { stream }, 66 LimitTopicMemory { bytes }, 67 Log(command), 68 AllowCallers { connections },
-        69 SkipEarlierEvents }
+        69 SkipEarlierEvents, 75 RestoreEventLedger { text } }
 }
 
 impl ExtendedInput {
@@ -75,6 +80,7 @@ impl ExtendedInput {
             Self::StreamProgress { stream } => format!("stream {stream} is still sending"),
             Self::AllowCallers { connections } => format!("allow {connections} more callers"),
             Self::SkipEarlierEvents => "skip the events from before the first join".to_owned(),
+            Self::RestoreEventLedger { .. } => "restore the ledger of user events".to_owned(),
             Self::Log(command) => format!("Raft log: {command:?}"),
             Self::LimitTopicMemory { bytes } => format!("limit topics to {bytes} bytes"),
         }

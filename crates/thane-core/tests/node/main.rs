@@ -19,6 +19,7 @@ mod first_join;
 mod habits;
 mod held;
 mod lagging_senders;
+mod late_events;
 mod layers;
 mod leaving;
 mod measures;

@@ -160,6 +160,10 @@ fn restore_snapshot(
     };
     let restored = opened.restored(&core.config().name);
     core.handle(Time::ZERO, Input::Restore(restored));
+    if let Some(text) = opened.ledger_text() {
+        let input = thane_core::ExtendedInput::RestoreEventLedger { text };
+        core.handle(Time::ZERO, input.into());
+    }
     Ok(Some(opened.start()?))
 }
 

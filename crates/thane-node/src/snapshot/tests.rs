@@ -264,6 +264,7 @@ async fn a_queue_that_is_full_is_made_up_for_with_the_whole_state() {
         finished,
         marks: Marks::default(),
         skipped_version: 0,
+        ledger_version: 0,
         given_up: 0,
         lost: 0,
         left: false,

@@ -246,6 +246,50 @@ async fn a_member_that_stops_after_a_burst_has_sent_every_event() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_member_hands_over_the_events_of_an_outage_at_the_pace_of_its_line() {
+    const HELD: u32 = 512;
+    const SIZE: usize = 440;
+    for others in [0, 600] {
+        let net = Network::new(1);
+        let nodes = cluster(4, |name| builder(&net, name).profile(Profile::Wan)).await;
+        let (shop, center) = nodes.split_last().unwrap();
+        net.set_line("n3", SLOWEST);
+        net.partition(["n3"], ["n0", "n1", "n2"]);
+        sleep(15 * SECOND).await;
+        let began = Instant::now();
+        for number in 0..HELD {
+            let event = shop.user_event("reading", noise(number, SIZE), Coalesce::No);
+            event.await.unwrap();
+        }
+        assert!(began.elapsed() < 3 * SECOND, "{:?}", began.elapsed());
+        for _ in 0..others {
+            nodes[0].user_event("tick", "", Coalesce::No).await.unwrap();
+        }
+        sleep(300 * SECOND).await;
+
+        let before = net.usage("n3");
+        net.heal();
+        let expected = u64::from(HELD) + others;
+        for node in center {
+            let has_all = async || node.counters().await.user_events_delivered == expected;
+            time_until(&format!("all have arrived after {others}"), has_all).await;
+        }
+        assert_eq!(shop.finish_user_events(60 * SECOND).await, 0);
+        sleep(60 * SECOND).await;
+        let usage = net.usage("n3") - before;
+        let payloads = u64::from(HELD) * SIZE as u64;
+        assert!(usage.bytes_sent < 3 * payloads, "after {others}: {usage:?}");
+        assert_eq!(usage.packets_dropped, 0, "after {others}: {usage:?}");
+        for node in center {
+            let counters = node.counters().await;
+            assert_eq!(counters.user_events_delivered, expected);
+            assert_eq!(counters.user_events_missed, 0, "after {others}: {usage:?}");
+            assert_eq!(status(node, "n3").await, Some(Status::Alive));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_short_queue_loses_none_of_the_first_events_of_a_burst() {
     for kilobits in [64, 256] {
         let line = Line::kilobits(kilobits).queue(SECOND / 5);

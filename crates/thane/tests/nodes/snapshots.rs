@@ -203,3 +203,20 @@ async fn sf_333_a_snapshot_leads_back_to_a_member_that_had_failed() {
     wait_for_status(&b, "a", Status::Alive).await;
     wait_for_status(&a, "b", Status::Alive).await;
 }
+
+#[tokio::test]
+async fn a_restarted_node_still_skips_an_event_that_a_newer_one_has_replaced() {
+    let directory = tempdir().unwrap();
+    let a = start("a").await;
+    a.user_event("deploy", "v1", Coalesce::Yes).await.unwrap();
+    a.user_event("last", "", Coalesce::No).await.unwrap();
+    let (b, again) = first_life("b", &directory).await;
+    b.user_event("first", "", Coalesce::No).await.unwrap();
+    b.user_event("deploy", "v2", Coalesce::Yes).await.unwrap();
+    b.shutdown().await;
+
+    let (b, mut events) = again().start_with_events().await.unwrap();
+    let seed = [a.local_addr().to_string()];
+    b.join_with(seed, Replay::Old).await.unwrap();
+    assert_eq!(event(&mut events, "an event", user_event).await, "last");
+}

@@ -24,7 +24,7 @@ use thane_wire::stream::PushPull;
 use crate::api::event::Comparison;
 use crate::api::member::{State, Status};
 use crate::api::notice::Subsystem;
-use crate::api::output::ExchangeError;
+use crate::api::output::{ExchangeError, StreamId};
 use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::context::{Context, LifeState};
@@ -32,6 +32,7 @@ use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::node::anti_entropy::AntiEntropy;
 use crate::node::anti_entropy::push_pull::encode_record;
+use crate::node::serf::user_events::{Summary, VISIT_TIMES};
 use crate::node::{Node, cell_guard};
 use crate::util::digest::mix;
 use crate::util::encoded;
@@ -64,6 +65,27 @@ impl Move {
     }
 }
 
+/// A part of this node's state, to which a summary of the user events can still be added.
+struct Part {
+    count: usize,
+    records: Vec<u8>,
+    user_state: Vec<u8>,
+}
+
+impl Part {
+    fn with(mut self, summary: Option<Summary>) -> PushPull {
+        if let Some(summary) = summary {
+            summary.add_to(&mut self.user_state);
+        }
+        PushPull::new(
+            false,
+            self.count,
+            self.records.into(),
+            self.user_state.into(),
+        )
+    }
+}
+
 impl Node {
     /// Returns whether an exchange may begin with a digest. A full exchange is needed for a
     /// delegate, which must see all members; for a command, which may need to know which members
@@ -81,7 +103,10 @@ impl Node {
     }
 
     pub(in crate::node) fn digest_request(&self, events: Range<u64>) -> Body {
-        Body::Ask(self.digest(events))
+        let mut digest = self.digest(events);
+        // A visit needs the later turns even if the states are equal, so its digest must never match.
+        digest.events ^= u64::from(digest.event_times == VISIT_TIMES);
+        Body::Ask(digest)
     }
 
     /// Returns a digest of this node's whole state, including the remembered user events in the
@@ -124,7 +149,9 @@ impl Node {
         body: Body,
     ) -> Result<Move, ExchangeError> {
         match body {
-            Body::Ask(_) if !self.may_compare() => Ok(Move::Last(Body::Whole)),
+            Body::Ask(theirs) if theirs.event_times != VISIT_TIMES && !self.may_compare() => {
+                Ok(Move::Last(Body::Whole))
+            }
             Body::Ask(theirs) => {
                 let ours = self.digest(theirs.event_times.clone());
                 if ours.members == theirs.members && same_events(&ours, &theirs) {
@@ -165,7 +192,16 @@ impl Node {
                 let members: Vec<_> = entries.map(|(id, _)| id).collect();
                 let answer = self.part_of_state(&members, &events);
                 self.merge(peer, &state, None)?;
-                Ok(Move::Last(Body::State(answer)))
+                // The summary follows the merge, because it confirms the late events in the request.
+                let user_events = &self.serf.user_events;
+                let summary = match Summary::read_from(&state.user_state) {
+                    Some(request) if events == VISIT_TIMES => {
+                        Some(user_events.visit_response(&self.cx, &request))
+                    }
+                    Some(_) => user_events.summary(),
+                    None => None,
+                };
+                Ok(Move::Last(Body::State(answer.with(summary))))
             }
             Body::Nothing => Ok(Move::Over),
             Body::Same(_) | Body::List { .. } | Body::State(_) | Body::Whole => {
@@ -174,9 +210,10 @@ impl Node {
         }
     }
 
-    /// Handles the next turn of an exchange that this node started.
+    /// Handles the next turn of an exchange that this node started. A spot check has no stream.
     pub(in crate::node) fn continue_comparison(
         &mut self,
+        stream: Option<StreamId>,
         peer: SocketAddr,
         body: Body,
     ) -> Result<Move, ExchangeError> {
@@ -210,12 +247,13 @@ impl Node {
                 self.anti_entropy
                     .compared(&mut self.cx, peer, differ.len().max(wanted.len()));
                 let ours = self.digest(theirs.event_times.clone());
-                let events = if same_events(&ours, &theirs) {
-                    0..0
-                } else {
-                    theirs.event_times
+                let user_events = &self.serf.user_events;
+                let (events, summary) = match user_events.visit_request(&self.cx, stream) {
+                    Some(request) => (VISIT_TIMES, Some(request)),
+                    None if same_events(&ours, &theirs) => (0..0, None),
+                    None => (theirs.event_times, user_events.summary()),
                 };
-                let state = self.part_of_state(&differ, &events);
+                let state = self.part_of_state(&differ, &events).with(summary);
                 Ok(Move::Send(Body::Differ {
                     state,
                     wanted,
@@ -224,9 +262,13 @@ impl Node {
             }
             Body::State(state) => {
                 self.merge(peer, &state, None)?;
+                let events = &mut self.serf.user_events;
+                events.visit_answered(&mut self.cx, stream, &state.user_state);
                 Ok(Move::Over)
             }
             Body::Whole => {
+                let events = &mut self.serf.user_events;
+                events.visit_answered(&mut self.cx, stream, &[]);
                 self.cx.dial(
                     peer,
                     Receiver::Sender,
@@ -261,7 +303,7 @@ impl Node {
 
     /// Encodes the state of the given members and the user events in the given range of Lamport
     /// times.
-    fn part_of_state(&self, members: &[MemberId], events: &Range<u64>) -> PushPull {
+    fn part_of_state(&self, members: &[MemberId], events: &Range<u64>) -> Part {
         let entries = || members.iter().map(|id| &self.cx.table[*id]);
         let mut records = Vec::new();
         for entry in entries() {
@@ -287,7 +329,11 @@ impl Node {
         let count = entries()
             .filter(|entry| entry.state != State::Forgotten)
             .count();
-        PushPull::new(false, count, records.into(), user_state.into())
+        Part {
+            count,
+            records,
+            user_state,
+        }
     }
 }
 

@@ -236,6 +236,9 @@ impl Node {
             self.user_state_of(status_ltimes, left, &(0..0))
         };
         self.add_bare_digests(history, &mut user_state);
+        if let Some(summary) = events.summary() {
+            summary.add_to(&mut user_state);
+        }
         user_state.extend_from_slice(trailer);
         user_state
     }
@@ -248,16 +251,11 @@ impl Node {
         left: Vec<&str>,
         times: &impl RangeBounds<u64>,
     ) -> Vec<u8> {
-        let slots = self
-            .serf
-            .user_events
-            .buffer()
-            .slots()
-            .filter(|(ltime, _)| times.contains(ltime));
+        let slots = self.serf.user_events.exchanged(times);
         let events = slots.map(|(ltime, events)| {
             let events = events
-                .iter()
-                .map(|(name, payload)| (&**name, Some(&payload[..])))
+                .into_iter()
+                .map(|event| (&*event.name, Some(&event.payload[..])))
                 .collect();
             Some(UserEvents { ltime, events })
         });
@@ -271,6 +269,7 @@ impl Node {
         };
         let mut bytes = Vec::with_capacity(24 * state.status_ltimes.len() + 128);
         SerfMessage::PushPull(state).encode(&mut bytes);
+        self.serf.user_events.add_labels(times, &mut bytes);
         bytes
     }
 
@@ -491,8 +490,10 @@ impl Node {
         }
         self.merge_bare_digests(remote);
         let slots = state.events.unwrap_or_default();
-        self.serf.user_events.receive(&mut self.cx, &slots);
-        self.serf.user_events.exchanged(&mut self.cx);
+        self.review_event_reach();
+        let encoded = (&remote.user_state[..], state.event_ltime);
+        let events = &mut self.serf.user_events;
+        events.receive(&mut self.cx, &slots, encoded, is_history);
         // Otherwise a later join would skip the events that this node has yet to fetch.
         if self.anti_entropy.history_sources.is_empty() {
             self.rejoin.caught_up(&mut self.cx);

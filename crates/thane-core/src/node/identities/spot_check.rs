@@ -138,7 +138,7 @@ impl Node {
 
     fn digests_confirmed(&mut self, from: SocketAddr, Turn { body, sections }: Turn) {
         let is_over = matches!(body, Body::Same(_))
-            && self.continue_comparison(from, body).is_ok()
+            && self.continue_comparison(None, from, body).is_ok()
             // A layer that has more to say starts over on the stream, as it would after a broken
             // connection.
             && self.layers.answer_sections(&mut self.cx, &sections).is_empty();

@@ -92,6 +92,7 @@ impl Node {
         self.rejoin.known = alive;
         self.rejoin.known.append(&mut failed);
         if !self.rejoin.known.is_empty() {
+            self.serf.user_events.resume_membership();
             self.rejoin.missed_until = Time::NEVER;
             self.cx.search.rejoin.begin(self.cx.now + SEARCH_MAX);
         }
@@ -323,6 +324,11 @@ impl Rejoin {
 
     pub(in crate::node) fn previous_run_names(&self) -> impl Iterator<Item = &Arc<str>> {
         self.earlier.keys()
+    }
+
+    /// Whether this node is still looking for the members of its previous run.
+    pub(in crate::node) fn is_searching(&self) -> bool {
+        !self.known.is_empty()
     }
 
     /// Returns whether the previous run knew any member at this address.

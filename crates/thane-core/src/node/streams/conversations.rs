@@ -79,7 +79,7 @@ impl Node {
         } else if is_inbound {
             self.respond_to_turn(peer, turn.body)
         } else {
-            self.continue_comparison(peer, turn.body)
+            self.continue_comparison(Some(id), peer, turn.body)
         };
         let (body, is_complete) = match next {
             Ok(Move::Send(body)) => (Some(body), false),

@@ -24,7 +24,9 @@ use thane_wire::CollectExt;
 use thane_wire::gossip::digest;
 use thane_wire::serf::UserEvent;
 
+use super::summary::Numbered;
 use crate::snapshot::SeenEvent;
+use crate::snapshot::ledger::Serial;
 use crate::util::digest::mix;
 use crate::util::time::Time;
 
@@ -40,21 +42,44 @@ const RETENTION: Duration = Duration::from_secs(10);
 /// limit admits 25 times that number within [`RETENTION`].
 const RETAINED_MULTIPLE: u64 = 32;
 
-type NameAndPayload = (Arc<str>, Bytes);
+/// Maximum number of serials of one event. It has several if members have sent the same name and payload
+/// at the same Lamport time.
+const SERIALS_MAX: usize = 8;
+
+/// An event in the buffer.
+#[derive(Debug)]
+pub(crate) struct Remembered {
+    pub(crate) name: Arc<str>,
+    pub(crate) payload: Bytes,
+    pub(super) coalesce: bool,
+    pub(super) serials: Vec<Serial>,
+    source: Source,
+}
+
+impl Remembered {
+    fn is(&self, event: &UserEvent<'_>) -> bool {
+        *self.name == *event.name && *self.payload == *event.payload.unwrap_or_default()
+    }
+}
+
+/// When and how an event has arrived.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Arrival {
+    pub(super) at: Time,
+    pub(super) source: Source,
+}
 
 /// The events of one Lamport time.
 #[derive(Debug)]
 struct Slot {
     /// When the first of them arrived.
     arrived: Time,
-    events: Vec<NameAndPayload>,
+    events: Vec<Remembered>,
 }
 
 impl Slot {
     fn holds(&self, event: &UserEvent<'_>) -> bool {
-        let payload = event.payload.unwrap_or_default();
-        let is_same = |(n, p): &NameAndPayload| **n == *event.name && **p == *payload;
-        self.events.iter().any(is_same)
+        self.events.iter().any(|it| it.is(event))
     }
 }
 
@@ -191,7 +216,7 @@ impl EventBuffer {
         let now = self.slots().flat_map(|(ltime, events)| {
             events
                 .iter()
-                .map(move |(name, payload)| SeenEvent::of(ltime, name, payload))
+                .map(move |it| SeenEvent::of(ltime, &it.name, &it.payload))
         });
         self.before
             .iter()
@@ -248,7 +273,7 @@ impl EventBuffer {
 
     /// An order-independent hash of the remembered events in a range of times.
     pub(crate) fn digest(&self, times: &Range<u64>) -> u64 {
-        let of_event = |ltime: u64, (name, payload): &NameAndPayload| {
+        let of_event = |ltime: u64, Remembered { name, payload, .. }: &Remembered| {
             mix(mix(ltime ^ digest(name.as_bytes())) ^ digest(payload))
         };
         if times.is_empty() {
@@ -276,7 +301,7 @@ impl EventBuffer {
     }
 
     /// Remembered events by Lamport time.
-    pub(crate) fn slots(&self) -> impl Iterator<Item = (u64, &Vec<NameAndPayload>)> {
+    pub(crate) fn slots(&self) -> impl Iterator<Item = (u64, &Vec<Remembered>)> {
         self.slots
             .iter()
             .map(|(ltime, slot)| (*ltime, &slot.events))
@@ -286,6 +311,66 @@ impl EventBuffer {
     pub(crate) fn holds(&self, event: &UserEvent<'_>) -> bool {
         let slot = self.slots.get(&event.ltime);
         slot.is_some_and(|slot| slot.holds(event))
+    }
+
+    /// Whether this event is remembered, or known by its digest.
+    pub(super) fn knows(&self, event: &UserEvent<'_>) -> bool {
+        self.holds(event) || !self.before.is_empty() && self.before.contains(&super::seen(event))
+    }
+
+    /// Adds a serial to an event. Returns whether the event is remembered.
+    pub(super) fn label(&mut self, event: &UserEvent<'_>, serial: Serial) -> bool {
+        let slot = self.slots.get_mut(&event.ltime);
+        let Some(held) = slot.and_then(|slot| slot.events.iter_mut().find(|it| it.is(event)))
+        else {
+            return false;
+        };
+        held.coalesce = event.coalesce;
+        if held.serials.len() < SERIALS_MAX && !held.serials.contains(&serial) {
+            held.serials.reserve_exact(1);
+            held.serials.push(serial);
+        }
+        true
+    }
+
+    /// The remembered events that have serials, as far as their times and arrivals are wanted.
+    pub(super) fn numbered(
+        &self,
+        is_wanted: impl Fn(u64, Arrival) -> bool,
+    ) -> impl Iterator<Item = Numbered> {
+        let slots = self.slots.iter();
+        let events = slots.flat_map(|(&ltime, slot)| {
+            let events = slot.events.iter();
+            events.map(move |event| (ltime, slot.arrived, event))
+        });
+        let wanted = events.filter(move |&(ltime, at, event)| {
+            let source = event.source;
+            is_wanted(ltime, Arrival { at, source })
+        });
+        wanted.flat_map(|(ltime, _, event)| {
+            event.serials.iter().map(move |&serial| Numbered {
+                serial,
+                ltime,
+                name: Arc::clone(&event.name),
+                payload: event.payload.clone(),
+                coalesce: event.coalesce,
+            })
+        })
+    }
+
+    /// Records an event that was delivered although [`Self::admit`] has rejected it.
+    pub(super) fn note_delivered(&mut self, event: SeenEvent) {
+        self.before.insert(event);
+    }
+
+    /// Counts the times without an event from this one on, unless counting has begun.
+    pub(super) fn count_gaps_from(&mut self, ltime: u64) {
+        self.counted_before.get_or_insert(ltime.max(1));
+    }
+
+    /// Whether this time has been counted as missed if it had no event.
+    pub(super) fn has_counted(&self, ltime: u64) -> bool {
+        self.counted_before.is_some_and(|before| ltime < before)
     }
 
     /// Adds an event. `clock` must already be past its time. An event that is not recent is accepted
@@ -328,8 +413,13 @@ impl EventBuffer {
         if slot.holds(event) {
             return Verdict::Duplicate;
         }
-        slot.events
-            .push((name.into(), Bytes::copy_from_slice(payload)));
+        slot.events.push(Remembered {
+            name: name.into(),
+            payload: Bytes::copy_from_slice(payload),
+            coalesce: event.coalesce,
+            serials: Vec::new(),
+            source,
+        });
         self.bytes += EVENT_COST + name.len() + payload.len();
         self.enforce_limit(clock);
         if is_from_before && !is_wanted {
@@ -417,10 +507,10 @@ impl EventBuffer {
     }
 }
 
-fn cost(events: &[NameAndPayload]) -> usize {
+fn cost(events: &[Remembered]) -> usize {
     events
         .iter()
-        .map(|(name, payload)| EVENT_COST + name.len() + payload.len())
+        .map(|it| EVENT_COST + it.name.len() + it.payload.len())
         .sum()
 }
 

@@ -13,7 +13,9 @@ use std::time::Duration;
 use thane_wire::gossip::digest;
 use thane_wire::msgpack::{Reader, Writer};
 use thane_wire::serf::UserEvent;
+use thane_wire::wire::Wire;
 
+use crate::snapshot::ledger::Serial;
 use crate::util::digest::mix;
 use crate::util::time::Time;
 
@@ -23,6 +25,8 @@ const REMEMBERED_MAX: usize = 512;
 const RETURN_AGE_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of bytes that the ID adds to an event.
 pub(super) const ID_BYTES: usize = 12;
+/// Maximum number of bytes that the serial adds to an event.
+pub(super) const SERIAL_BYTES: usize = 27;
 
 /// Distinguishes events of one sender that have the same time, name and payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,13 +48,14 @@ pub(super) struct Extra {
     pub(super) id: Option<SendId>,
     /// The clock of the member that dropped the event. Set only when the event is being returned.
     pub(super) clock: Option<u64>,
+    pub(super) serial: Option<Serial>,
 }
 
 impl Extra {
     /// Decodes the extra fields from a user event, including its type byte.
     pub(super) fn read(message: &[u8]) -> Self {
         let mut extra = Self::default();
-        let names = ["LTime", "Name", "Payload", "CC", "ID", "Clock"];
+        let names = ["LTime", "Name", "Payload", "CC", "ID", "Clock", "SN"];
         let fields = message.get(1..).unwrap_or_default();
         // Malformed fields are ignored.
         _ = Reader::new(fields).fields("user event", &names, |index, r| {
@@ -63,6 +68,7 @@ impl Extra {
                     });
                 }
                 5 => extra.clock = Some(r.u64("Clock")?),
+                6 => extra.serial = Some(Serial::read(r, "SN")?),
                 _ => r.skip()?,
             }
             Ok(())
@@ -82,6 +88,10 @@ impl Extra {
         {
             message[1] += 1;
             Writer::gossip(message).str(key).uint(value);
+        }
+        if let Some(serial) = self.serial {
+            message[1] += 1;
+            serial.write(Writer::gossip(message).str("SN"));
         }
     }
 }
@@ -186,6 +196,7 @@ mod tests {
     use thane_wire::serf::SerfMessage;
 
     use super::*;
+    use crate::snapshot::ledger::Origin;
 
     #[test]
     fn serfs_fields_are_read_as_before() {
@@ -206,11 +217,15 @@ mod tests {
         for extra in [
             Extra {
                 id: Some(id),
-                clock: None,
+                ..Extra::default()
             },
             Extra {
                 id: Some(id),
                 clock: Some(u64::MAX),
+                serial: Some(Serial {
+                    origin: Origin { since: 7, run: 9 },
+                    number: 1,
+                }),
             },
         ] {
             let mut message = message.clone();

@@ -68,6 +68,12 @@ impl Volleys {
         });
     }
 
+    /// Whether the newest event with this name is so new that gossip may have reordered it with others.
+    pub(super) fn is_running(&self, name: &str, now: Time, gossip_interval: Duration) -> bool {
+        let volley = self.recent.iter().find(|volley| *volley.name == *name);
+        volley.is_some_and(|volley| now.since(volley.last) <= gossip_interval * ROUNDS)
+    }
+
     /// Returns the time of the current volley with this name, unless this node has already sent an
     /// event at that time or later.
     pub(super) fn to_join(&self, name: &str, now: Time, gossip_interval: Duration) -> Option<u64> {

@@ -1,0 +1,90 @@
+//! The node's methods for user events that also depend on the members it is looking for.
+
+use crate::api::event::Cause;
+use crate::api::output::CommandError;
+use crate::context::receipts::CUT_OFF_EVENTS_MAX;
+use crate::node::Node;
+use crate::snapshot::LedgerEntry;
+use crate::snapshot::ledger::Ledger;
+use crate::util::member_id::MemberId;
+
+impl Node {
+    pub(in crate::node) fn send_user_event(
+        &mut self,
+        name: &str,
+        payload: &[u8],
+        coalesce: bool,
+    ) -> Result<u64, CommandError> {
+        self.review_event_reach();
+        let is_full = self.cx.reaches_nobody()
+            && self.serf.user_events.own_unshared(&self.cx) >= CUT_OFF_EVENTS_MAX;
+        // The outage may be over in a moment, as long as no member has been declared failed.
+        if is_full && self.cx.detector_has_peers() {
+            return Err(self.cx.put_off_event());
+        }
+        if is_full && self.may_be_cut_off() {
+            return Err(CommandError::CutOff {
+                limit: CUT_OFF_EVENTS_MAX,
+            });
+        }
+        self.serf
+            .user_events
+            .send(&mut self.cx, name, payload, coalesce)
+    }
+
+    /// Whether a member that this node cannot reach may still be running.
+    fn may_be_cut_off(&self) -> bool {
+        let has_crashed = |id: &MemberId| {
+            let cause = self.cx.table[*id].evidence().pop().map(|it| it.cause);
+            matches!(cause, Some(Cause::Refused { .. } | Cause::Crashed { .. }))
+        };
+        self.seeks_unlisted_members() || !self.cx.table.failed().iter().all(has_crashed)
+    }
+
+    fn seeks_unlisted_members(&self) -> bool {
+        self.rejoin.is_searching() || self.serf.lost.iter(&self.cx).next().is_some()
+    }
+
+    /// The number of user events that other members could miss if this node stopped now: those that it is
+    /// still sending, and those that it holds because it is or was cut off, whoever has sent them. It is
+    /// zero if every other member has left.
+    pub fn user_events_being_sent(&self) -> usize {
+        let has_others = self.cx.detector_has_peers()
+            || !self.cx.table.failed().is_empty()
+            || self.seeks_unlisted_members();
+        if !has_others {
+            return 0;
+        }
+        let events = &self.serf.user_events;
+        let held = events.late.backlog.only_here().count();
+        let of_others = held - events.late.own_only_here();
+        of_others
+            + events
+                .own_unshared(&self.cx)
+                .max(self.cx.events_being_sent())
+    }
+
+    /// Returns the changes to this node's record of the user events that it has received, and the version
+    /// to pass next time. The first version is 0. Pass the changes to
+    /// [`SnapshotLog::record_ledger`](crate::snapshot::SnapshotLog::record_ledger).
+    pub fn event_ledger_since(&self, version: u64) -> (Vec<LedgerEntry>, u64) {
+        let ledger = &self.serf.user_events.ledger;
+        (ledger.since(version), ledger.version())
+    }
+
+    /// See [`ExtendedInput::RestoreEventLedger`](crate::ExtendedInput::RestoreEventLedger).
+    pub(crate) fn restore_event_ledger(&mut self, text: &str) {
+        let ledger = Ledger::from_text(text);
+        if !ledger.is_empty() {
+            self.serf.user_events.ledger = ledger;
+        }
+    }
+
+    /// Follows whether this node is cut off.
+    pub(in crate::node) fn review_event_reach(&mut self) {
+        let (lost, _) = self.serf.lost.held();
+        let events = &mut self.serf.user_events;
+        events.late.review_reach(&mut self.cx, &events.buffer, lost);
+        self.cx.resume_receipts();
+    }
+}
