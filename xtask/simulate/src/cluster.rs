@@ -19,21 +19,24 @@ use thane::{
 };
 use thane_cli::{Action, Run};
 use thane_daemon::agent::simulated::SimulatedAgent;
-use thane_term::{goflags::FlagSet, output::Output};
+use thane_term::{exit::Exit, goflags::FlagSet, output::Output};
 use thane_wire::rpc::{MemberStatus, Request, ResponseBody};
 use tokio::time::{Instant, sleep, timeout};
 use xtask_workload::{
     agents::{Agent, Deployment, Dialing, Observed, Stream, write_site_file},
     client::Client,
+    durability::{Kind, Waiver},
     history::Entrance,
     voters::VOTERS,
 };
 
 /// Maximum time for which [`persist`] repeats an attempt. It outlasts the faults of a sweep.
-const PERSISTENCE: Duration = Duration::from_secs(300);
+pub(crate) const PERSISTENCE: Duration = Duration::from_secs(300);
 /// Maximum time for one attempt. An agent may hold a write for 30 s.
 const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(40);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The time in which an agent's detached tasks notice that its node has stopped.
+const WIND_DOWN: Duration = Duration::from_millis(10);
 
 /// The hosts of a cluster.
 #[derive(Debug, Clone, Default)]
@@ -69,6 +72,8 @@ pub(crate) struct Cluster {
     /// The directory that `thane init` has written.
     files: PathBuf,
     token: String,
+    /// The acknowledged writes that the cluster has been allowed to lose.
+    waivers: Mutex<Vec<Waiver>>,
 }
 
 #[derive(Debug)]
@@ -78,6 +83,7 @@ struct Host {
     data: PathBuf,
     agent: Mutex<Option<SimulatedAgent>>,
     starts: AtomicU32,
+    last_start: Mutex<Option<Instant>>,
     refuses_clients: AtomicBool,
 }
 
@@ -145,6 +151,7 @@ impl Cluster {
                 data,
                 agent: Mutex::default(),
                 starts: AtomicU32::new(0),
+                last_start: Mutex::default(),
                 refuses_clients: AtomicBool::new(false),
             })
         };
@@ -153,6 +160,7 @@ impl Cluster {
             hosts: plan.names.iter().map(host).collect::<Result<_>>()?,
             token: token.context("`env` has no token")?.to_owned(),
             files,
+            waivers: Mutex::default(),
         }))
     }
 
@@ -226,6 +234,7 @@ impl Cluster {
     pub(crate) async fn start(&self, host: usize) -> Result<()> {
         let host = &self.hosts[host];
         host.starts.fetch_add(1, Ordering::Relaxed);
+        *lock(&host.last_start) = Some(Instant::now());
         let agent = SimulatedAgent::start(&self.net, &host.arguments).await;
         *lock(&host.agent) = Some(agent.with_context(|| format!("cannot start {}", host.name))?);
         Ok(())
@@ -233,19 +242,51 @@ impl Cluster {
 
     /// Stops an agent, and waits until its files are closed. Fails if it had exited by itself.
     pub(crate) async fn stop(&self, host: usize, how: Stop) -> Result<()> {
-        /// The time in which the agent's detached tasks notice that its node has stopped.
-        const WIND_DOWN: Duration = Duration::from_millis(10);
-
         self.ensure_running(host)?;
         let agent = lock(&self.hosts[host].agent).take();
         let agent = agent.context("the agent is stopped")?;
-        match how {
-            Stop::Kill => agent.kill().await,
-            Stop::Terminate => _ = agent.terminate().await?,
-            Stop::Interrupt => _ = agent.interrupt().await?,
+        let exit = match how {
+            Stop::Kill => {
+                agent.kill().await;
+                Exit::Failure
+            }
+            Stop::Terminate => agent.terminate().await?,
+            Stop::Interrupt => agent.interrupt().await?,
+        };
+        if exit != Exit::Success {
+            // Events are only in memory.
+            let started = *lock(&self.hosts[host].last_start);
+            self.give_up_at(host, &[Kind::Event], started);
         }
         sleep(WIND_DOWN).await;
         Ok(())
+    }
+
+    /// Repeats `thane leave` until it succeeds, and then deletes the data directory, which excuses
+    /// no loss. Returns the number of leaves that have failed.
+    pub(crate) async fn leave_and_discard(self: &Arc<Self>, host: usize) -> Result<usize> {
+        let leave = async {
+            let mut failures = 0;
+            while let Err(error) = self.agent(host).link().await?.ask(&Request::Leave).await {
+                tracing::debug!(target: crate::log::STORY, "the leave has failed: {error:#}");
+                failures += 1;
+                // The member must keep working, so this lets it accept more writes.
+                sleep(10 * RETRY_PAUSE).await;
+            }
+            while self.ensure_running(host).is_ok() {
+                sleep(WIND_DOWN).await;
+            }
+            anyhow::Ok(failures)
+        };
+        let failures = timeout(PERSISTENCE, leave).await;
+        let failures = failures.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let failures = failures.with_context(|| format!("{} cannot leave", self.name(host)))?;
+
+        let agent = lock(&self.hosts[host].agent).take();
+        agent.context("the agent is stopped")?.kill().await;
+        sleep(WIND_DOWN).await;
+        fs::remove_dir_all(&self.hosts[host].data)?;
+        Ok(failures)
     }
 
     pub(crate) fn ensure_running(&self, host: usize) -> Result<()> {
@@ -255,9 +296,27 @@ impl Cluster {
         Ok(())
     }
 
-    /// Deletes the data directory of a stopped agent.
+    /// Deletes the data directory of a stopped agent, with any writes that only this agent had.
     pub(crate) fn wipe(&self, host: usize) -> Result<()> {
+        self.give_up_at(host, Kind::LOCAL, None);
         Ok(fs::remove_dir_all(&self.hosts[host].data)?)
+    }
+
+    pub(crate) fn give_up(&self, waiver: Waiver) {
+        lock(&self.waivers).push(waiver);
+    }
+
+    fn give_up_at(&self, host: usize, kinds: &'static [Kind], since: Option<Instant>) {
+        self.give_up(Waiver {
+            kinds,
+            agent: Some(host),
+            since,
+            until: Instant::now(),
+        });
+    }
+
+    pub(crate) fn waivers(&self) -> Vec<Waiver> {
+        lock(&self.waivers).clone()
     }
 
     pub(crate) fn data_directory(&self, host: usize) -> &Path {

@@ -1,9 +1,11 @@
 //! The sweep: one seed after another, each with five agents, overlapping faults and an operator.
 //! With `--lines`, each seed has shops on [slow lines](lines) instead.
 
+mod departures;
 mod faults;
 mod lines;
 mod procedures;
+mod recoveries;
 mod restore;
 mod revoke;
 mod run;

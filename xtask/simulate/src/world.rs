@@ -29,7 +29,7 @@ pub(crate) struct World {
     pub(crate) net: Network,
     /// A temporary directory.
     pub(crate) directory: PathBuf,
-    start: tokio::time::Instant,
+    pub(crate) start: tokio::time::Instant,
 }
 
 impl World {

@@ -4,7 +4,8 @@
 use crate::{agents::Agent, client::TIMEOUT, link::create, name};
 use anyhow::Result;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -26,6 +27,7 @@ pub struct Ledger {
     agents: Vec<Agent>,
     publishers: JoinSet<Vec<Wanted>>,
     is_running: Arc<AtomicBool>,
+    may_jump: bool,
 }
 
 impl Ledger {
@@ -45,19 +47,30 @@ impl Ledger {
             agents: agents.to_vec(),
             publishers,
             is_running,
+            may_jump: false,
         })
+    }
+
+    /// Allows the one jump in the numbers that follows a recovery.
+    pub fn allow_jump(&mut self) {
+        self.may_jump = true;
     }
 
     /// Stops publishing. Returns the number of acknowledged messages, and the violations.
     pub async fn finish(self, patience: Duration) -> (usize, Vec<String>) {
         self.is_running.store(false, Ordering::Relaxed);
-        let wanted = self.publishers.join_all().await.concat();
+        let mut wanted = self.publishers.join_all().await.concat();
         let numbers: Vec<_> = wanted
             .iter()
             .filter_map(|it| it.acknowledged)
             .map(|(_, number)| number)
             .collect();
         let last = numbers.iter().copied().max().unwrap_or_default();
+        let is_complete = |heard: &[Heard]| {
+            let heard: BTreeSet<_> = heard.iter().map(|message| message.number).collect();
+            numbers.iter().all(|number| heard.contains(number))
+                && gaps(heard.range(..=last)).len() <= usize::from(self.may_jump)
+        };
         let mut violations = Vec::new();
         if numbers.is_empty() {
             violations.push("no message was acknowledged".to_owned());
@@ -65,27 +78,19 @@ impl Ledger {
         let deadline = Instant::now() + patience;
         let mut members = BTreeMap::new();
         for agent in &self.agents {
-            let count = |heard: &[Heard]| {
-                heard
-                    .iter()
-                    .filter(|message| message.number <= last)
-                    .count() as u64
-            };
             let mut heard = read(agent, patience).await;
             // A member that has lost its disk may still be copying the history.
-            while !heard.as_deref().is_ok_and(|heard| count(heard) >= last)
-                && Instant::now() < deadline
-            {
+            while !heard.as_deref().is_ok_and(is_complete) && Instant::now() < deadline {
                 sleep(RETRY_PAUSE).await;
                 heard = read(agent, patience).await;
             }
             match heard {
                 Ok(heard) => {
-                    if count(&heard) < last {
+                    if !is_complete(&heard) {
                         violations.push(format!(
-                            "{} has {} of {last} messages",
+                            "{} has {} messages, but not all up to number {last}",
                             name(agent.number),
-                            count(&heard)
+                            heard.len()
                         ));
                     }
                     members.insert(name(agent.number), heard);
@@ -96,8 +101,34 @@ impl Ledger {
                 )),
             }
         }
+        if self.may_jump {
+            close_jump(&mut wanted, &mut members);
+        }
         violations.extend(one_order(&wanted, &members));
         (numbers.len(), violations)
+    }
+}
+
+/// The ranges that these ascending numbers skip, counted from 1.
+fn gaps<'a>(numbers: impl IntoIterator<Item = &'a u64>) -> Vec<Range<u64>> {
+    let mut next = 1;
+    let before = |&number: &u64| std::mem::replace(&mut next, number + 1)..number;
+    let ranges = numbers.into_iter().map(before);
+    ranges.filter(|range| !range.is_empty()).collect()
+}
+
+/// Renumbers the messages above the first gap, because the checker expects consecutive numbers.
+fn close_jump(wanted: &mut [Wanted], members: &mut BTreeMap<String, Vec<Heard>>) {
+    let numbers: BTreeSet<_> = members.values().flatten().map(|it| it.number).collect();
+    let Some(jump) = gaps(&numbers).into_iter().next() else {
+        return;
+    };
+    let heard = members.values_mut().flatten().map(|it| &mut it.number);
+    let acknowledged = wanted.iter_mut().filter_map(|it| it.acknowledged.as_mut());
+    for number in heard.chain(acknowledged.map(|(_, number)| number)) {
+        if *number >= jump.end {
+            *number -= jump.end - jump.start;
+        }
     }
 }
 

@@ -21,6 +21,7 @@ pub mod agents;
 pub mod checks;
 pub mod client;
 mod courier;
+pub mod durability;
 pub mod flood;
 pub mod history;
 pub mod holders;

@@ -113,8 +113,12 @@ impl Link {
 
     /// Publishes messages, and returns the sequence number of the first.
     pub async fn publish(&mut self, messages: Vec<Vec<u8>>) -> Result<u64> {
+        self.publish_to(TOPIC, messages).await
+    }
+
+    pub async fn publish_to(&mut self, topic: &str, messages: Vec<Vec<u8>>) -> Result<u64> {
         let publish = Publish {
-            topic: TOPIC.to_owned(),
+            topic: topic.to_owned(),
             messages,
             key: Vec::new(),
         };
@@ -130,8 +134,18 @@ impl Link {
         wait: Duration,
         catches_up: bool,
     ) -> Result<TopicPart> {
+        self.read_from(TOPIC, from, wait, catches_up).await
+    }
+
+    async fn read_from(
+        &mut self,
+        topic: &str,
+        from: &str,
+        wait: Duration,
+        catches_up: bool,
+    ) -> Result<TopicPart> {
         let wait_ns = wait.as_nanos() as u64;
-        let topic = TOPIC.to_owned();
+        let topic = topic.to_owned();
         let from = from.to_owned();
         let read = ReadTopic {
             topic,
@@ -148,10 +162,16 @@ impl Link {
 
     /// Reads all messages that the agent currently retains.
     pub async fn read_all(&mut self) -> Result<Vec<Message>> {
+        self.read_all_of(TOPIC).await
+    }
+
+    pub async fn read_all_of(&mut self, topic: &str) -> Result<Vec<Message>> {
         let mut all = Vec::new();
         let mut from = "oldest".to_owned();
         loop {
-            let part = self.read(&from, Duration::ZERO, all.is_empty()).await?;
+            let part = self
+                .read_from(topic, &from, Duration::ZERO, all.is_empty())
+                .await?;
             if part.messages.is_empty() {
                 return Ok(all);
             }

@@ -10,7 +10,7 @@ use std::{
 use thane::testing::Line;
 use thane_sim::SimRng;
 use tokio::{
-    sync::Mutex,
+    sync::{Mutex, RwLock, RwLockWriteGuard},
     time::{Instant, sleep, timeout},
 };
 use xtask_workload::{
@@ -100,6 +100,8 @@ pub(super) struct Faults<'a> {
     /// A link occurs once for each fault that blocks it.
     cuts: RefCell<Cuts>,
     series: Cell<u64>,
+    /// Every active fault holds this lock for reading.
+    activity: RwLock<()>,
 }
 
 /// Blocks links until it is dropped.
@@ -137,6 +139,7 @@ impl<'a> Faults<'a> {
             hardware: Default::default(),
             cuts: RefCell::default(),
             series: Cell::new(0),
+            activity: RwLock::default(),
         };
         (0..AGENTS).for_each(|host| faults.repair_hardware(host));
         faults
@@ -156,6 +159,7 @@ impl<'a> Faults<'a> {
             let mut rng = SimRng::new(self.run.seed, "faults", index);
             loop {
                 sleep(rng.span(Duration::ZERO, CALM_MAX)).await;
+                let _active = self.activity.read().await;
                 if is_done.get() || Instant::now() > deadline {
                     return anyhow::Ok(());
                 }
@@ -304,9 +308,28 @@ impl<'a> Faults<'a> {
         cluster.net.set_commit_time(cluster.name(host), commit_time);
     }
 
-    /// Cuts a host off from all others.
-    pub(super) fn isolate(&self, host: usize) -> Partition<'_> {
-        self.partition(between(&[host]))
+    /// Waits until the active faults are repaired. No other begins until the result is dropped.
+    pub(super) async fn suspend(&self) -> RwLockWriteGuard<'_, ()> {
+        self.activity.write().await
+    }
+
+    /// Puts a host on this line until `work` has finished.
+    pub(super) async fn with_line<T>(
+        &self,
+        host: usize,
+        line: Line,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let _claim = self.hardware[host].lock().await;
+        self.run.cluster.set_line(host, line);
+        let result = work.await;
+        self.repair_hardware(host);
+        result
+    }
+
+    /// Cuts these hosts off from all others.
+    pub(super) fn isolate(&self, hosts: &[usize]) -> Partition<'_> {
+        self.partition(between(hosts))
     }
 
     fn partition(&self, cuts: Cuts) -> Partition<'_> {

@@ -1,7 +1,9 @@
 //! The operator's procedures, as the manual describes them. The faults continue meanwhile.
 
 use super::{
+    departures,
     faults::Faults,
+    recoveries::{self, Log},
     restore::Backup,
     revoke,
     run::{AGENTS, MEMBER, Run, SPARE},
@@ -22,7 +24,7 @@ use xtask_workload::{
 /// Maximum time between two steps of an operator.
 const HESITATION_MAX: Duration = Duration::from_secs(5);
 /// The time in which a recovered voter meets the cluster. It tries to join every 5 s.
-const MEETING: Duration = Duration::from_secs(12);
+pub(super) const MEETING: Duration = Duration::from_secs(12);
 /// The time for which a voter stays down while a refused recovery is running.
 const DOWNTIME: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,10 +42,26 @@ pub(super) enum Procedure {
     MistakenRecovery,
     Restore,
     Revoke,
+    /// Members leave over a slow line and during an outage, and their disks are discarded.
+    Leave,
+    /// A member is cut off while the others send many events.
+    LongOutage,
+    /// A voter is recovered although it is only cut off.
+    CutOffRecovery,
+    /// A voter that has missed writes is recovered. The others return, and the operator keeps this log.
+    OutdatedRecovery(Log),
+}
+
+/// A step that gives up acknowledged writes. No history could explain that, so it begins only after the
+/// history's clients have stopped.
+#[derive(Debug)]
+pub(super) enum Sequel {
+    Restore(Backup),
+    OutdatedRecovery(Log),
 }
 
 impl Procedure {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 12] = [
         Self::None,
         Self::ReplaceMember,
         Self::ReplaceVoter,
@@ -51,6 +69,11 @@ impl Procedure {
         Self::MistakenRecovery,
         Self::Restore,
         Self::Revoke,
+        Self::Leave,
+        Self::LongOutage,
+        Self::CutOffRecovery,
+        Self::OutdatedRecovery(Log::Recovered),
+        Self::OutdatedRecovery(Log::Original),
     ];
 
     /// Consecutive seeds take turns, so that a short sweep has every procedure.
@@ -58,13 +81,12 @@ impl Procedure {
         Self::ALL[(seed % Self::ALL.len() as u64) as usize]
     }
 
-    /// Returns a backup that is to be restored once the clients have stopped.
     pub(super) async fn perform(
         self,
         run: &Run,
         faults: &Faults<'_>,
         rng: &mut SimRng,
-    ) -> Result<Option<Backup>> {
+    ) -> Result<Option<Sequel>> {
         let voter = rng.below(VOTERS);
         match self {
             Self::None => {}
@@ -75,17 +97,24 @@ impl Procedure {
             }
             Self::Recover => recover(run, voter, rng).await?,
             Self::MistakenRecovery => recover_by_mistake(run, faults, voter, rng).await?,
-            Self::Restore => return Backup::save(run, rng.below(AGENTS)).await.map(Some),
+            Self::Restore => {
+                let backup = Backup::save(run, rng.below(AGENTS)).await?;
+                return Ok(Some(Sequel::Restore(backup)));
+            }
             Self::Revoke => {
                 revoke::token(run, rng.below(AGENTS)).await?;
                 revoke::member(run, voter).await?;
             }
+            Self::Leave => departures::leave(run, faults, rng).await?,
+            Self::LongOutage => departures::outlast_events(run, faults, rng).await?,
+            Self::CutOffRecovery => recoveries::recover_cut_off(run, faults, voter, rng).await?,
+            Self::OutdatedRecovery(log) => return Ok(Some(Sequel::OutdatedRecovery(log))),
         }
         Ok(None)
     }
 }
 
-async fn hesitate(rng: &mut SimRng) {
+pub(super) async fn hesitate(rng: &mut SimRng) {
     sleep(rng.span(Duration::ZERO, HESITATION_MAX)).await;
 }
 
@@ -98,7 +127,7 @@ async fn replace_member(run: &Run, host: usize, rng: &mut SimRng) -> Result<()> 
     run.cluster.start(host).await
 }
 
-async fn add_voter(run: &Run, host: usize) -> Result<()> {
+pub(super) async fn add_voter(run: &Run, host: usize) -> Result<()> {
     run.voters.borrow_mut().push(host);
     change_voters(run, "add", host).await
 }
@@ -134,9 +163,8 @@ async fn change_voters(run: &Run, change: &str, host: usize) -> Result<()> {
     Ok(())
 }
 
-/// A recovery loses the writes that had not reached the survivor, which no check could tell from a
-/// bug. So the voters die one at a time: once the last two have committed a write together, the
-/// survivor has every write that is ever acknowledged.
+/// A recovery that must lose nothing. The voters die one at a time: once the last two have committed a
+/// write together, the survivor has every write that is ever acknowledged.
 async fn recover(run: &Run, survivor: usize, rng: &mut SimRng) -> Result<()> {
     let cluster = &run.cluster;
     let [wiped, outdated] = [1, 2].map(|offset| (survivor + offset) % VOTERS);
@@ -167,6 +195,7 @@ async fn recover(run: &Run, survivor: usize, rng: &mut SimRng) -> Result<()> {
         drop(claim);
     }
     add_voter(run, wiped).await?;
+    recoveries::admit(run, survivor, outdated).await?;
     add_voter(run, outdated).await
 }
 
@@ -185,7 +214,7 @@ async fn recover_by_mistake(
     add_voter(run, SPARE).await?;
     let _claim = run.processes[target].lock().await;
     run.tell(format!("{} is cut off", name(target)));
-    let partition = faults.isolate(target);
+    let partition = faults.isolate(&[target]);
     remove_voter(run, target).await?;
     // A member that has missed the removal is allowed to follow the recovery.
     persist("all others have a newer write", || {

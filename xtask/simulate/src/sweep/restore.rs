@@ -1,12 +1,14 @@
 //! Saving a backup while clients write, and restoring it.
 
 use super::run::Run;
-use crate::cluster::persist;
+use crate::cluster::{PERSISTENCE, persist};
 use anyhow::{Context as _, Result, ensure};
 use http::{Method, StatusCode};
+use tokio::time::Instant;
 use xtask_workload::{
     agents::Agent,
     client::{Client, Entry},
+    durability::{Kind, Waiver},
     history::{Consistency, Entrance, History},
 };
 
@@ -22,12 +24,17 @@ pub(super) struct Backup {
     /// One agent does everything, because only its own writes keep their order.
     agent: Agent,
     file: Vec<u8>,
+    /// The file has every key that was acknowledged before this time.
+    covered: Instant,
 }
 
 impl Backup {
     pub(super) async fn save(run: &Run, host: usize) -> Result<Self> {
         let agent = run.agents[host].clone();
         write(&agent, CHANGED, SAVED_VALUE).await?;
+        let covered = Instant::now();
+        run.audit(Kind::KEYS, std::slice::from_ref(&agent), PERSISTENCE)
+            .await?;
         run.tell("thane backup save");
         let download = || async {
             let response = agent.http().await?.get("/v1/thane/backup").await?;
@@ -37,11 +44,16 @@ impl Backup {
         let file = persist("a backup is saved", download).await?;
         write(&agent, CHANGED, LATER_VALUE).await?;
         write(&agent, CREATED, LATER_VALUE).await?;
-        Ok(Self { agent, file })
+        Ok(Self {
+            agent,
+            file,
+            covered,
+        })
     }
 
     pub(super) async fn restore(&self, run: &Run) -> Result<()> {
         run.tell("the clients have stopped; thane backup restore");
+        run.cluster.give_up(Waiver::since(self.covered, Kind::KEYS));
         let upload = || async {
             let mut http = self.agent.http().await?;
             let response = http.send(Method::PUT, "/v1/thane/backup", self.file.clone());

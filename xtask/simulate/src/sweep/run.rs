@@ -1,12 +1,16 @@
 //! One seed of the sweep.
 
-use super::{faults::Faults, procedures::Procedure};
+use super::{
+    faults::Faults,
+    procedures::{Procedure, Sequel},
+    recoveries,
+};
 use crate::{
     cluster::{Cluster, Plan, persist},
     log::STORY,
     world::World,
 };
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use std::{
     cell::RefCell,
     collections::BTreeMap,
@@ -20,6 +24,7 @@ use tokio::{sync::Mutex, time::sleep};
 use xtask_workload::{
     agents::Agent,
     checks::Check,
+    durability::{self, Durability, Kind},
     history::History,
     ledger::Ledger,
     name,
@@ -39,6 +44,8 @@ const PATIENCE: Duration = Duration::from_secs(90);
 const FAULTS_MIN: Duration = Duration::from_secs(40);
 /// The pause between two requests of a client, which sets most of a run's CPU time.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two items of a writer. At this rate, no partition lasts for 512 events.
+const ITEM_PAUSE: Duration = Duration::from_secs(3);
 const ROUND_PAUSE: Duration = Duration::from_secs(4);
 /// The clients' default.
 const LEASE: Duration = Duration::from_secs(15);
@@ -83,6 +90,7 @@ pub(super) struct Run {
     world: World,
     pub(super) cluster: Arc<Cluster>,
     pub(super) agents: Vec<Agent>,
+    pub(super) durability: Durability,
     /// A fault or procedure that stops an agent holds its claim until the agent runs again.
     pub(super) processes: [Mutex<()>; AGENTS],
     /// The voters that the operator expects.
@@ -96,10 +104,12 @@ pub(super) async fn seed(world: World, seed: u64) -> Result<Report> {
         ..Plan::of((0..AGENTS).map(name))
     };
     let cluster = Cluster::init(&world, &plan)?;
+    let agents = Agent::all(&cluster, AGENTS);
     let run = Run {
         seed,
+        durability: Durability::new(&agents, world.start),
         world,
-        agents: Agent::all(&cluster, AGENTS),
+        agents,
         cluster,
         processes: Default::default(),
         voters: RefCell::new((0..VOTERS).collect()),
@@ -119,7 +129,9 @@ impl Run {
         let faults = Faults::new(self);
         self.cluster.boot(AGENTS).await?;
         self.settle().await?;
-        let ledger = Ledger::start(&self.agents, 2 * PAUSE).await?;
+        durability::prove_check(&[0, MEMBER].map(|host| self.cluster.agent(host))).await?;
+        self.durability.start(ITEM_PAUSE).await?;
+        let mut ledger = Ledger::start(&self.agents, 2 * PAUSE).await?;
         let workload = Workload::start(Setup {
             processes: None,
             agents: self.agents.clone(),
@@ -135,6 +147,9 @@ impl Run {
 
         let procedure = Procedure::for_seed(self.seed);
         self.count(format!("procedure: {procedure:?}"), 1);
+        if procedure == Procedure::Recover {
+            ledger.allow_jump();
+        }
         let mut rng = SimRng::new(self.seed, "operator", 0);
         let operator = async {
             sleep(rng.span(Duration::ZERO, FAULTS_MIN / 2)).await;
@@ -142,25 +157,66 @@ impl Run {
         };
         let operator = async { tokio::join!(operator, sleep(FAULTS_MIN)).0 };
         let outcome = async {
-            let backup = faults.during(Some(&workload), operator).await?;
+            let sequel = faults.during(Some(&workload), operator).await?;
             self.observe_recovery(&workload).await?;
-            anyhow::Ok(backup)
+            anyhow::Ok(sequel)
         };
         let outcome = outcome.await;
         let history = workload.finish().await;
         self.check(&history);
-        let backup = outcome?;
+        let sequel = outcome?;
 
         let (acknowledged, violations) = ledger.finish(PATIENCE).await;
         self.count("checked: totally ordered messages", acknowledged);
         self.report.borrow_mut().violations.extend(violations);
-        // A restore returns the keys to an earlier state, which no history could explain.
-        if let Some(backup) = backup {
-            faults.during(None, backup.restore(self)).await?;
-            self.settle().await?;
-            backup.verify(self, &history).await?;
+        match sequel {
+            None => {}
+            Some(Sequel::Restore(backup)) => {
+                self.audit_everything().await?;
+                faults.during(None, backup.restore(self)).await?;
+                self.settle().await?;
+                backup.verify(self, &history).await?;
+            }
+            Some(Sequel::OutdatedRecovery(log)) => {
+                let recovery = recoveries::recover_outdated(self, &faults, log, &mut rng);
+                faults.during(None, Box::pin(recovery)).await?;
+            }
         }
+        self.audit_everything().await?;
         (0..AGENTS).try_for_each(|host| self.cluster.ensure_running(host))
+    }
+
+    async fn audit_everything(&self) -> Result<()> {
+        self.durability.stop_writing();
+        self.audit(&Kind::ALL, &self.agents, PATIENCE).await
+    }
+
+    /// Fails unless these agents get all that has been acknowledged so far, and was not given up.
+    pub(super) async fn audit(
+        &self,
+        kinds: &[Kind],
+        agents: &[Agent],
+        patience: Duration,
+    ) -> Result<()> {
+        let claim = durability::CLAIM;
+        let waivers = self.cluster.waivers();
+        let audit = self
+            .durability
+            .audit(kinds, agents, &waivers, patience)
+            .await;
+        for (kind, count) in audit.examined {
+            self.count(format!("checked: {claim} ({kind})"), count);
+        }
+        let violations: Vec<_> = audit.losses.into_values().chain(audit.errors).collect();
+        for violation in &violations {
+            self.tell(violation);
+        }
+        ensure!(
+            violations.is_empty(),
+            "expected that {claim}, but {}",
+            violations.join(". Also, ")
+        );
+        Ok(())
     }
 
     /// Waits until the cluster is whole again, and every client has made progress.
