@@ -274,7 +274,8 @@ Usage: cargo xtask TASK [OPTIONS]
 
   simulate sweep
            Runs five real agents from `thane init` in virtual time, under overlapping faults, overload and an operator's commands,
-           with the clients and checks of `chaos order`. Stops at the first seed that fails. Requires Linux.
+           with the clients and checks of `chaos order`, and checks that no acknowledged write is lost. Stops at the first seed that
+           fails. Requires Linux.
              --seeds N           number of seeds (200)
              --minutes N         start new seeds for this long, instead of counting them
              --from N            the first seed (0)
