@@ -1,8 +1,14 @@
 //! The record of the items, and the rules that say where each of them must be.
 
 use super::Kind;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::Instant;
+
+/// Maximum time for a join to finish after the first seed has responded, if another drops packets.
+const JOIN_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// A key, a message or an event that a client has tried to write.
 #[derive(Debug, Clone, Copy)]
@@ -68,12 +74,12 @@ impl Records {
         numbers.filter(|it| is_owed(&self.items[*it])).collect()
     }
 
-    /// Records an event from an agent's stream. A new member skips the events from before its join,
-    /// so it counts as listening only from its first event of another member.
+    /// Records an event from an agent's stream. A new member skips the events that a seed has when
+    /// it responds, so it counts as listening only once its join has certainly finished.
     pub(super) fn hear(&mut self, item: usize, agent: usize, now: Instant) {
         self.handled.insert((item, agent));
         if self.items[item].agent != agent {
-            self.listening.entry(agent).or_insert(now);
+            self.listening.entry(agent).or_insert(now + JOIN_TIME_MAX);
         }
     }
 
