@@ -36,7 +36,7 @@ const BLOCK: usize = 4096;
 /// The size of a record header: the journal's ID, the record's number, length and checksum, and a
 /// checksum of the header.
 const HEAD: usize = 28;
-/// A closing record is a header without contents, whose journal ID is XORed with this mark. It is
+/// A closing record is a header without contents, whose journal ID has this mark's bits flipped. It is
 /// therefore never replayed. The last byte is the version of its format.
 const CLOSING: u64 = u64::from_le_bytes(*b"closed/1");
 

@@ -129,7 +129,7 @@ impl Summary {
             Record::StoreKey(key) => started(self.store.as_mut())?.add(&key.key, size(&key.value)),
             Record::Shared => self.shared = Some(Keys::default()),
             Record::SharedKey(key) => {
-                started(self.shared.as_mut())?.add(&key.key, size(&key.value))
+                started(self.shared.as_mut())?.add(&key.key, size(&key.value));
             }
             Record::Catalog => self.catalog = Some(Keys::default()),
             Record::CatalogEntry(key) => {

@@ -38,6 +38,7 @@ enum Release {
 }
 
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is independent")]
 struct Host {
     name: String,
     log: ClusterLog,

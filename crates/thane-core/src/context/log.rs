@@ -73,6 +73,10 @@ pub(crate) struct Introduction {
 }
 
 #[derive(Debug, PartialEq, Eq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a message exists only while it is encoded or handled"
+)]
 pub(crate) enum LogMessage {
     /// Hashes of the sender's log ID, and of everything that it knows about the log.
     Stamp { id: u32, details: u32 },

@@ -157,7 +157,7 @@ async fn the_old_log_serves_no_client_of_the_recovered_voter() {
         for number in 0..100 {
             let key = format!("key-{number}");
             if let Ok(keys) = c.node.consistent_kv().await
-                && keys.put(&*key, "").await.is_ok()
+                && keys.put(&key, "").await.is_ok()
             {
                 written.push(key);
             }
