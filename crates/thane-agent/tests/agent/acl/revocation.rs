@@ -207,7 +207,8 @@ fn a_removed_operator_key_never_widens_a_token() {
     let diagnosis = agent.run(ROOT, "doctor").unwrap_or_else(|output| output);
     assert!(diagnosis.contains(r#""limits""#), "{diagnosis}");
     // The backup delivers the older version, as an agent that was down would.
-    agent.as_root("backup restore -only=operator before");
+    let restore = agent.run(ROOT, "backup restore -only=operator before");
+    assert!(restore.unwrap_err().contains("replaced since: limits"));
     agent.check(token.trim(), "GET kv/secret -> 403\n GET kv/public -> 403");
 
     trust(&[&old, &new]);
