@@ -243,7 +243,10 @@ impl Meeting {
 
     /// Returns the meeting as it would have been if only these voters had been listed as alive.
     pub(crate) fn with_working(mut self, voters: Vec<String>) -> Self {
-        self.own.running = voters.into_iter().collect();
+        let own = &mut self.own;
+        // A recovered voter that runs here without a vote is still the original.
+        own.running.retain(|name| !own.voters.contains(name));
+        own.running.extend(voters);
         self.are_voters_checked = true;
         self
     }

@@ -132,6 +132,7 @@ fn a_member_that_missed_the_replacement_of_the_operator_key_returns_with_any_tok
     let absent = [("web-2", "old"), ("web-3", "new")];
     for (name, _) in absent {
         let member = operator.enroll(name, "old", Some(&first), "");
+        operator.run(&member, "ready -wait=1m");
         first.signal("STOP");
         operator.run(&member, &format!("kv put {name} unshared"));
         drop(member);
