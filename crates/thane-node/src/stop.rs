@@ -31,6 +31,9 @@ const WRITES_LIMIT: Duration = Duration::from_secs(3);
 /// Time without a receipt after which the user events count as not taken. The replicas have the same
 /// limit.
 const EVENTS_STALL_MAX: Duration = Duration::from_secs(5);
+/// The same once a peer has begun to take the events of an outage. It responds only after each batch
+/// of 16 KiB, which shares a slow line with gossip.
+const BATCH_STALL_MAX: Duration = Duration::from_secs(20);
 /// Maximum time for the first gossip of other members' user events. It covers two rounds on a WAN.
 const FORWARDING_LIMIT: Duration = Duration::from_secs(1);
 /// The pause between the steps of a handover is a quarter of its age, within these limits. A handover
@@ -59,6 +62,8 @@ struct Step {
 struct PendingEvents {
     count: usize,
     fewest: usize,
+    /// The lowest number of events that a peer has asked for.
+    fewest_left: Option<usize>,
     progressed_at: Instant,
 }
 
@@ -67,20 +72,28 @@ impl PendingEvents {
         Self {
             count: 0,
             fewest: usize::MAX,
+            fewest_left: None,
             progressed_at: Instant::now(),
         }
     }
 
-    fn update(&mut self, count: usize) {
-        self.count = count;
-        if count < self.fewest {
-            self.fewest = count;
+    async fn update(&mut self, node: &Node) {
+        self.count = node.count_unshared_events().await;
+        let left = node.read(Core::user_events_left_to_send).await.flatten();
+        let fewest_left = [left, self.fewest_left].into_iter().flatten().min();
+        if self.count < self.fewest || fewest_left != self.fewest_left {
             self.progressed_at = Instant::now();
         }
+        self.fewest = self.fewest.min(self.count);
+        self.fewest_left = fewest_left;
     }
 
     fn are_moving(&self) -> bool {
-        self.count > 0 && self.progressed_at.elapsed() < EVENTS_STALL_MAX
+        let limit = match self.fewest_left {
+            Some(_) => BATCH_STALL_MAX,
+            None => EVENTS_STALL_MAX,
+        };
+        self.count > 0 && self.progressed_at.elapsed() < limit
     }
 }
 
@@ -307,11 +320,11 @@ impl Node {
             if self.inner.stopped.borrow().is_some() {
                 return Unshared::default();
             }
-            events.update(if step.is_last_member {
-                0
+            if step.is_last_member {
+                events.count = 0;
             } else {
-                self.count_unshared_events().await
-            });
+                events.update(self).await;
+            }
             let is_forwarding = step.is_forwarding_events && began.elapsed() < FORWARDING_LIMIT;
             if !step.is_moving && !events.are_moving() && !is_forwarding {
                 return Unshared {
@@ -328,7 +341,7 @@ impl Node {
         let began = Instant::now();
         let mut events = PendingEvents::new();
         while self.inner.stopped.borrow().is_none() {
-            events.update(self.count_unshared_events().await);
+            events.update(self).await;
             if !events.are_moving() {
                 break;
             }

@@ -125,6 +125,52 @@ async fn a_writer_on_a_narrow_line_is_slowed_so_that_its_stop_is_short() {
     }
 }
 
+/// The burst is too small to slow the writer, and all peers begin to fetch it.
+#[tokio::test(start_paused = true)]
+#[cfg_attr(debug_assertions, ignore = "long")]
+async fn a_leave_waits_for_a_line_that_a_burst_has_filled() {
+    for (kilobits, pause) in [(500, 0), (500, 3), (128, 0), (128, 3)] {
+        let net = Network::new(1);
+        let _more = [
+            builder(&net, "d").start().await.unwrap(),
+            builder(&net, "e").start().await.unwrap(),
+        ];
+        let [a, _b, c] = cluster(&net).await;
+        net.set_line("c", Line::LAN.upload_kilobits(kilobits));
+        write(&c, 20, 50_000).await;
+        sleep(pause * SECOND).await;
+        assert_eq!(c.leave().await, Ok(()), "{kilobits} kbit/s, {pause} s");
+        c.shutdown().await;
+        sleep(10 * SECOND).await;
+        assert_eq!(keys(&a), 20);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(debug_assertions, ignore = "long")]
+async fn a_leave_waits_for_the_events_of_an_outage_to_cross_a_narrow_line() {
+    const EVENTS: usize = 400;
+    for (kilobits, pause) in [(128, 0), (128, 3), (64, 3)] {
+        let net = Network::new(1);
+        let [a, _b, c] = cluster(&net).await;
+        let mut events = a.events();
+        net.set_line("c", Line::LAN.upload_kilobits(kilobits));
+        net.partition(["c"], ["a", "b"]);
+        for number in 0..EVENTS {
+            let sent = c.user_event("done", noise(number, 450), Coalesce::No);
+            sent.await.unwrap();
+        }
+        net.heal();
+        sleep(pause * SECOND).await;
+        assert_eq!(c.leave().await, Ok(()), "{kilobits} kbit/s, {pause} s");
+        c.shutdown().await;
+        let is_done = |event: &thane::Event| matches!(event, thane::Event::User(_)).then_some(());
+        for _ in 0..EVENTS {
+            super::event(&mut events, "an event arrives", is_done).await;
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn neither_a_narrow_peer_nor_a_partition_slows_a_writer() {
     let net = Network::new(1);

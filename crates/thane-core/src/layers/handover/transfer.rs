@@ -47,6 +47,8 @@ pub(super) struct Transfer {
     /// When the current stage began.
     since: Time,
     progressed_at: Time,
+    /// When a long message of the layer last moved. It outlasts that message's stream.
+    bytes_moved_at: Time,
     /// The number of receivers so far.
     attempts: usize,
     /// Whether a receiver has turned out to be missing something.
@@ -90,6 +92,7 @@ impl Transfer {
             began: now,
             since: now,
             progressed_at: now,
+            bytes_moved_at: now,
             attempts: 0,
             is_needed: false,
             tried: BTreeSet::new(),
@@ -120,6 +123,7 @@ impl Transfer {
             _ => {}
         }
 
+        self.note_movement(cx);
         self.replace_receiver_if_due(cx, peers);
         self.ask(cx, peers);
         self.send(cx);
@@ -158,7 +162,7 @@ impl Transfer {
         };
         let entry = cx.cx.table.find(&peer).map(|id| &cx.cx.table[id]);
         let is_gone = !entry.is_some_and(|it| it.is_live() && peers.has(it));
-        let pause = cx.now().since(self.moved_at(cx).max(self.since));
+        let pause = cx.now().since(self.moved_at().max(self.since));
         let is_stalled = pause >= RECEIVER_TIMEOUT + allowance(cx);
         if is_stalled {
             self.tried.insert(peer);
@@ -237,7 +241,7 @@ impl Transfer {
         });
         let (steps_now, is_needed, is_delivered) = offer.flatten().unwrap_or_default();
         self.is_needed |= is_needed;
-        if std::mem::replace(steps, steps_now) < steps_now {
+        if std::mem::replace(steps, steps_now) < steps_now || is_delivered {
             self.progressed_at = cx.now();
         }
         match (is_delivered, *run) {
@@ -318,19 +322,26 @@ impl Transfer {
         }
     }
 
-    /// When the transfer last made progress, or a long message of its layer did.
-    fn moved_at(&self, cx: &LayerContext<'_>) -> Time {
+    fn note_movement(&mut self, cx: &LayerContext<'_>) {
+        // A full line can delay or drop the requests for a receiver too.
+        if matches!(&self.stage, Stage::Asking(asked) if asked.is_empty()) {
+            return;
+        }
         let streams = cx.cx.streams.values();
-        let moved = streams
-            .filter(|stream| self.receiver().is_some() && stream.is_conversation_of(self.layer))
-            .filter_map(|stream| stream.moved_at);
-        let latest = moved.fold(self.progressed_at, Time::max);
-        latest.min(self.progressed_at + MOVEMENT_MAX)
+        let own = streams.filter(|stream| stream.is_conversation_of(self.layer));
+        let moved = own.filter_map(|stream| stream.moved_at);
+        self.bytes_moved_at = moved.fold(self.bytes_moved_at, Time::max);
+    }
+
+    /// When the transfer last made progress, or a long message of its layer did.
+    fn moved_at(&self) -> Time {
+        let latest = self.progressed_at + MOVEMENT_MAX;
+        self.bytes_moved_at.clamp(self.progressed_at, latest)
     }
 
     fn is_out_of_time(&self, cx: &LayerContext<'_>, unshared: u64) -> bool {
         if unshared > 0 || self.is_needed {
-            return cx.now().since(self.moved_at(cx)) >= STALL_TIMEOUT + allowance(cx);
+            return cx.now().since(self.moved_at()) >= STALL_TIMEOUT + allowance(cx);
         }
         let limit = match &self.stage {
             Stage::Asking(asked) if asked.iter().all(|it| cx.is_unreachable(it)) => Duration::ZERO,

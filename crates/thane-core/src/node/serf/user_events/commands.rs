@@ -64,6 +64,12 @@ impl Node {
                 .max(self.cx.events_being_sent())
     }
 
+    /// The number of held events that a peer has yet to receive, while this node is sending them. It
+    /// shows progress, because [`Node::user_events_being_sent`] falls only once the peer has them all.
+    pub fn user_events_left_to_send(&self) -> Option<usize> {
+        self.serf.user_events.late.missing_at_peer
+    }
+
     /// Returns the changes to this node's record of the user events that it has received, and the version
     /// to pass next time. The first version is 0. Pass the changes to
     /// [`SnapshotLog::record_ledger`](crate::snapshot::SnapshotLog::record_ledger).

@@ -98,8 +98,10 @@ impl UserEvents {
             self.late.has_met_older_peer = true;
             return self.late.visits.finish();
         };
-        let is_held = |span| self.late.backlog.events_in(span).next().is_some();
-        let has_all = !self.late.has_grown && !wanted.iter().any(is_held);
+        let held = wanted.iter().flat_map(|it| self.late.backlog.events_in(it));
+        let missing = held.count();
+        self.late.missing_at_peer = Some(missing).filter(|missing| *missing > 0);
+        let has_all = !self.late.has_grown && missing == 0;
         if has_all {
             self.late.note_shared();
             self.confirmed_before = self.clock.time();

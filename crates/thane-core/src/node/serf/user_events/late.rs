@@ -57,6 +57,8 @@ pub(super) struct Late {
     /// The number of lost members when this node was last in the majority.
     lost_before: Option<usize>,
     pub(super) visits: Visits,
+    /// The number of held events that the last visited peer has asked for, if any.
+    pub(super) missing_at_peer: Option<usize>,
     /// The successors that have been offered the backlog.
     offered_to: Vec<Arc<str>>,
     /// Whether the backlog has grown since the current exchange began.
@@ -282,6 +284,8 @@ impl Late {
 
     /// Starts the next exchange of a visit, if one is due.
     pub(super) fn step(&mut self, cx: &mut Context) {
+        self.missing_at_peer
+            .take_if(|_| self.reach == Reach::Nobody);
         if self.visits.step(cx) {
             self.has_grown = false;
         }
