@@ -20,7 +20,7 @@ use self::target::Target;
 use super::connection::{OrFailed as _, connect, with_connection};
 use super::encoding::{Format, with_format};
 use super::progress::Progress;
-use super::signed_change::{key_file, refuse_on_terminal, warn, with_operator_key};
+use super::signed_change::{key_file, refuse, warn, with_operator_key};
 use super::{Command, remedy};
 
 thane_term::flags! {
@@ -107,15 +107,11 @@ fn save(parsed: &Parsed, output: &mut Output) -> CommandResult {
         && let Ok(earlier) = open(name).and_then(|file| verify(name, file))
         && let Some(reason) = summary.discontinuity(&earlier)
     {
-        refuse_on_terminal(
+        return refuse(
             &format!("the new backup for '{name}' {reason}"),
             "Check that the agent has joined the right cluster. To save its data anyway, name \
              another file or add -force.",
-        )?;
-        let previous = format!("{name}.previous");
-        std::fs::copy(name, &previous)
-            .map_err(|error| Failure::new(format!("Cannot write '{previous}': {error}")))?;
-        warn(&format!("the earlier backup is kept as '{previous}'"));
+        );
     }
     target.commit().map_err(unwritable)?;
     if format == Format::Text {

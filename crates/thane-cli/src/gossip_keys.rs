@@ -1,5 +1,7 @@
 //! `thane keys`.
 
+use std::io::{IsTerminal as _, stdout};
+
 use thane::{Error, ErrorCode, MemberFilter};
 use thane_api::client::{Client, KeyAction, RpcError};
 use thane_api::documents::keyring::KeyringReport;
@@ -15,7 +17,6 @@ use super::connection::{connect, with_connection};
 use super::encoding::{Format, with_format};
 use super::progress::Progress;
 use super::remedy::remedy;
-use super::signed_change::is_on_terminal;
 
 thane_term::flags! {
     INSTALL_FLAG: str = "install",
@@ -125,7 +126,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         output.line(words.begin)?;
     }
     let progress = Progress::start("waiting for all members to respond");
-    let is_careful = is_on_terminal() && !parsed[FORCE];
+    // Serf's scripts expect these changes to succeed while members are down.
+    let is_careful = stdout().is_terminal() && !parsed[FORCE];
     let mut result = match action {
         KeyAction::Use(_) | KeyAction::Remove(_) if is_careful && client.is_thane() => {
             // An earlier release closes the connection after this command.

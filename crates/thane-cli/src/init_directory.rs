@@ -1,22 +1,20 @@
 //! Keeps a directory from `thane init` in step with its cluster, so that the cluster can be rebuilt
 //! from it.
 
-use std::fs::{self, File};
-use std::ops::Range;
+mod host_file;
+
+use std::fs::File;
 use std::path::{self, Path, PathBuf};
 
-use anyhow::Context as _;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
 use thane::access::{OperatorKey, Record, TokenId, kind};
 use thane::identity::JoinToken;
-use thane_config::document::folder;
+use thane_config::document::{Format, folder};
 use thane_term::format::shell_word;
 use thane_term::goflags::Parsed;
 use thane_term::output::{CommandResult, Failure, complain};
 
-use crate::signed_change::{key_file, warn};
+use self::host_file::{HostFile, Settings, reject_other_format, unusable};
+use crate::signed_change::{key_file, read_text};
 
 /// The file with the private operator key.
 pub const KEY_FILE: &str = "operator.key";
@@ -51,51 +49,88 @@ pub fn render_env(secret: &str, key_path: &Path) -> String {
 /// The directory that the operator key is in.
 pub(crate) struct InitDirectory {
     path: PathBuf,
-    /// The path and text of each host's file.
-    hosts: Vec<(PathBuf, String)>,
+    /// The files that trust the key.
+    hosts: Vec<HostFile>,
+    /// The files that trust only other keys.
+    strangers: Vec<HostFile>,
+    /// The text of [`ENV_FILE`], if that exists.
+    env: Option<String>,
     /// Makes concurrent commands take turns.
     _lock: File,
 }
 
 impl InitDirectory {
-    /// Returns the directory if it has hosts' files that trust its key.
-    pub(crate) fn find(parsed: &Parsed) -> Option<Self> {
-        let key_path = path::absolute(key_file(parsed))
-            .ok()
-            .filter(|path| path.ends_with(KEY_FILE))?;
-        let key: OperatorKey = fs::read_to_string(&key_path).ok()?.parse().ok()?;
-        let public_key = key.public_key().to_string();
-        let path = key_path.parent()?.to_owned();
-        let lock = File::open(&key_path).ok()?;
+    /// Reads the directory, if it has hosts' files. Call this before the cluster changes, because it
+    /// fails on a file that it could not keep current.
+    pub(crate) fn open(parsed: &Parsed) -> Result<Option<Self>, Failure> {
+        let key_name = key_file(parsed);
+        if !Path::new(&key_name).ends_with(KEY_FILE) {
+            return Ok(None);
+        }
+        let key_text = read_text(&key_name)?;
+        let unusable_key = |error: &dyn std::fmt::Display| {
+            Failure::new(format!("Cannot use '{key_name}': {error}"))
+        };
+        let key: OperatorKey = key_text.parse().map_err(|error| unusable_key(&error))?;
+        let mut path = path::absolute(&key_name).map_err(|error| unusable_key(&error))?;
+        let lock = File::open(&path).map_err(|error| unusable_key(&error))?;
         // Some network file systems have no locks.
         _ = lock.lock();
-        let files = folder::documents(&path).ok()?.into_iter();
-        let mut hosts: Vec<_> = files
-            .filter_map(|file| Some((file.clone(), fs::read_to_string(file).ok()?)))
-            .collect();
-        hosts.retain(|(_, text)| join_token(text).is_some() && text.contains(&public_key));
-        (!hosts.is_empty()).then_some(Self {
+        path.pop();
+
+        let documents = folder::documents(&path).map_err(|error| unusable(&path, error))?;
+        let documents = documents.iter().filter_map(|it| Some((it, Format::of(it)?)));
+        let (toml, others): (Vec<_>, Vec<_>) = documents.partition(|it| it.1 == Format::Toml);
+        let mut files = Vec::new();
+        for (file, _) in toml {
+            files.extend(HostFile::read(file)?);
+        }
+        if files.is_empty() {
+            return Ok(None);
+        }
+        for (file, format) in others {
+            reject_other_format(file, format)?;
+        }
+
+        let public_key = key.public_key().to_string();
+        let trusts_key = |file: &HostFile| file.public_keys.contains(&public_key);
+        let (hosts, strangers) = files.into_iter().partition(trusts_key);
+        let env = Some(path.join(ENV_FILE)).filter(|file| file.exists());
+        let env = env.map(|file| read_text(&file.to_string_lossy()));
+        Ok(Some(Self {
             path,
             hosts,
+            strangers,
+            env: env.transpose()?,
             _lock: lock,
-        })
+        }))
+    }
+
+    fn token_line(&self) -> Option<&str> {
+        let mut lines = self.env.as_ref()?.lines();
+        lines.rfind(|line| line.trim_start().starts_with(TOKEN_LINE))
     }
 
     /// Returns the ID of the token in [`ENV_FILE`].
     pub(crate) fn admin_token(&self) -> Option<TokenId> {
-        let env = fs::read_to_string(self.path.join(ENV_FILE)).ok()?;
-        let secret = env.lines().find_map(|line| line.strip_prefix(TOKEN_LINE))?;
+        let (_, secret) = self.token_line()?.split_once('=')?;
         Some(TokenId::of(secret.trim().trim_matches(['"', '\''])))
     }
 
-    pub(crate) fn set_admin_token(&self, secret: &str) -> CommandResult {
+    pub(crate) fn set_admin_token(&mut self, secret: &str) -> CommandResult {
+        // The directory belongs to another cluster.
+        if self.hosts.is_empty() {
+            return Ok(());
+        }
         let path = self.path.join(ENV_FILE);
-        let env = fs::read_to_string(&path).unwrap_or_default();
-        let text = match env.lines().find(|line| line.starts_with(TOKEN_LINE)) {
-            Some(line) => env.replace(line, &format!("{TOKEN_LINE}{secret}")),
-            None => render_env(secret, &self.path.join(KEY_FILE)),
+        let new_line = format!("{TOKEN_LINE}{secret}");
+        let text = match (&self.env, self.token_line()) {
+            (Some(env), Some(line)) => env.replace(line, &new_line),
+            (Some(env), None) => format!("{}\n{new_line}\n", env.trim_end()),
+            (None, _) => render_env(secret, &self.path.join(KEY_FILE)),
         };
         let shown = shell_word(&path);
+        let text = self.env.insert(text);
         thane::files::replace(&path, text.as_bytes()).map_err(|error| {
             Failure::with_hint(
                 format!("Cannot update {shown}: {error}."),
@@ -110,80 +145,68 @@ impl InitDirectory {
 
     /// Gives the hosts' files the administrator's token, and the current version of the tokens that
     /// they already have. Later records take precedence.
-    pub(crate) fn update_tokens(&self, records: &[Record]) {
+    pub(crate) fn update_tokens(&mut self, records: &[Record]) -> CommandResult {
         let current = |id: &[u8]| {
             records
                 .iter()
                 .filter(|record| [kind::TOKEN, kind::REVOKED_TOKEN].contains(&record.kind()))
                 .rfind(|record| record.id()[..] == *id)
         };
-        let admin = self
-            .admin_token()
-            .and_then(|id| current(&id.0))
-            .map(|it| STANDARD.encode(it.as_bytes()));
-        self.edit(|text| {
-            let mut encoded = list(text, "operator_records")?;
-            for entry in &mut encoded {
-                if let Some(record) = current(Record::decode(&STANDARD.decode(&entry)?)?.id()) {
-                    *entry = STANDARD.encode(record.as_bytes());
+        let admin = self.admin_token().and_then(|id| current(&id.0));
+        self.edit(|Settings { records, .. }| {
+            for record in &mut *records {
+                if let Some(current) = current(record.id()) {
+                    record.clone_from(current);
                 }
             }
-            if let Some(admin) = admin.as_ref().filter(|admin| !encoded.contains(admin)) {
-                encoded.push(admin.clone());
-            }
-            set_list(
-                text,
-                "operator_records",
-                &format!("{:#}", Value::from(encoded)),
-            )
-        });
+            let missing = admin.filter(|admin| !records.contains(admin));
+            records.extend(missing.cloned());
+        })
     }
 
     /// Replaces the voters, and the seeds if they are the voters' names. `closing` closes the token
     /// of a former voter.
-    pub(crate) fn update_voters(&self, voters: &[String], closing: Option<&Record>) {
-        let voters = Value::from(voters).to_string();
-        self.edit(|text| {
-            if list(text, "retry_join").ok() == Some(list(text, "voters")?) {
-                set_list(text, "retry_join", &voters)?;
+    pub(crate) fn update_voters(
+        &mut self,
+        voters: &[String],
+        closing: Option<&Record>,
+    ) -> CommandResult {
+        self.edit(|settings| {
+            if settings.seeds == settings.voters {
+                settings.seeds = voters.to_vec();
             }
-            if let Some(closing) = closing {
-                let mut encoded = list(text, "operator_records")?;
-                encoded.push(STANDARD.encode(closing.as_bytes()));
-                set_list(
-                    text,
-                    "operator_records",
-                    &format!("{:#}", Value::from(encoded)),
-                )?;
-            }
-            set_list(text, "voters", &voters)
-        });
+            settings.voters = voters.to_vec();
+            settings.records.extend(closing.cloned());
+        })
     }
 
-    /// Returns the file with the join token for exactly this name, and that token.
-    pub(crate) fn file_of(&self, name: &str) -> Option<(&Path, JoinToken)> {
-        let mut tokens = self
-            .hosts
-            .iter()
-            .filter_map(|(path, text)| Some((path.as_path(), join_token(text)?)));
-        tokens.find(|(_, token)| token.grant().names() == name)
+    /// Returns the file with the join token for exactly this name, and that token. Fails if the
+    /// operator key cannot close that token.
+    pub(crate) fn file_of(&self, name: &str) -> Result<Option<(PathBuf, JoinToken)>, Failure> {
+        let admits = |file: &&HostFile| file.token.grant().names() == name;
+        let own = self.hosts.iter().find(admits);
+        match self.strangers.iter().find(admits) {
+            Some(file) if own.is_none() => Err(unusable(
+                &file.path,
+                format_args!("its operator_public_keys do not include the key in {KEY_FILE}"),
+            )),
+            _ => Ok(own.map(|file| (file.path.clone(), file.token.clone()))),
+        }
     }
 
-    /// The cluster has already changed, so a failure is only a warning.
-    fn edit(&self, change: impl Fn(&mut String) -> anyhow::Result<()>) {
+    /// Writes as many files as possible, because the cluster has already changed.
+    fn edit(&mut self, change: impl Fn(&mut Settings)) -> CommandResult {
+        let mut problems = Vec::new();
         let mut is_changed = false;
-        for (path, text) in &self.hosts {
-            let mut edited = text.clone();
-            let mut result = change(&mut edited);
-            if result.is_ok() && edited != *text {
-                result = thane::files::replace(path, edited.as_bytes()).map_err(Into::into);
-                is_changed |= result.is_ok();
-            }
-            if let Err(error) = result {
-                warn(&format!(
-                    "cannot update {}: {error}; edit it before you deploy it again",
-                    path.display()
-                ));
+        for file in &mut self.hosts {
+            let Some(text) = file.edit(&change) else {
+                continue;
+            };
+            match thane::files::replace(&file.path, text.as_bytes()) {
+                Ok(()) => is_changed = true,
+                Err(error) => {
+                    problems.push(format!("Cannot update {}: {error}.", file.path.display()));
+                }
             }
         }
         if is_changed {
@@ -192,37 +215,12 @@ impl InitDirectory {
                 shell_word(&self.path)
             ));
         }
+        if problems.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::with_hint(
+            problems.join("\n"),
+            "The cluster has changed. Do not deploy these files until you have updated them.",
+        ))
     }
-}
-
-fn join_token(text: &str) -> Option<JoinToken> {
-    text.lines()
-        .find_map(|line| line.strip_prefix("join_token = \""))?
-        .split('"')
-        .next()?
-        .parse()
-        .ok()
-}
-
-/// Locates a list as `thane init` writes it, in which form it is also valid JSON.
-fn span(text: &str, name: &str) -> anyhow::Result<Range<usize>> {
-    let prefix = format!("\n{name} = ");
-    let start = text
-        .find(&prefix)
-        .with_context(|| format!("it does not set {name}"))?
-        + prefix.len();
-    let length = text[start..]
-        .find(']')
-        .with_context(|| format!("{name} is not a list"))?;
-    Ok(start..start + length + 1)
-}
-
-fn list(text: &str, name: &str) -> anyhow::Result<Vec<String>> {
-    serde_json::from_str(&text[span(text, name)?])
-        .with_context(|| format!("{name} has been reformatted"))
-}
-
-fn set_list(text: &mut String, name: &str, value: &str) -> anyhow::Result<()> {
-    text.replace_range(span(text, name)?, value);
-    Ok(())
 }

@@ -187,7 +187,7 @@ fn put_flags() -> FlagSet {
         "kv put [flags] KEY [VALUE|-] [flags]",
         "Set the value of a key",
         "Sets the value of a key on all members. If the value is -, it is read verbatim from \
-         standard input. The argument after the key is the value, even if it looks like a flag.",
+         standard input. Put -- before a value that spells one of the flags.",
     )))))
     .with_payload()
     .flag(
@@ -235,14 +235,6 @@ fn put(parsed: &Parsed, _output: &mut Output) -> CommandResult {
             bytes
         }
         [value] => {
-            let misplaced = parsed
-                .doubtful_payload()
-                .and_then(|flag| flag.trim_start_matches('-').strip_prefix("file="));
-            if misplaced.is_some_and(|file| Path::new(file).is_file()) {
-                return Err(Failure::Usage(
-                    "Put -file before the key. To store the flag as text, put -- before the key.",
-                ));
-            }
             // Consul reads such a file, but here the argument has always been the value itself.
             if let Some(file) = value
                 .strip_prefix('@')

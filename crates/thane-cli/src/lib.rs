@@ -267,14 +267,6 @@ impl Command {
         if !flags.takes_words() && !refuses && !parsed.args().is_empty() {
             complain(&unused(&flags, parsed.args()));
         }
-        if let Some(payload) = parsed.doubtful_payload() {
-            complain(&format!(
-                "'{}' is treated as data because it follows '{}'. Put flags before that argument, \
-                 or after the data.\n",
-                for_terminal(payload),
-                for_terminal(&parsed.args()[0])
-            ));
-        }
         let result = match self.run {
             Run::PerCell(_) => fan_out::each(&parsed, &mut Output::stdout(), run),
             _ => run(&parsed, &mut Output::stdout()),

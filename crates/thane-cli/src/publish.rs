@@ -21,8 +21,8 @@ pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "publish [flags] TOPIC [PAYLOAD|-] [flags]",
         "Publish a message to a topic",
-        "Publishes a message to all subscribers of a topic. The argument after the topic is the \
-         payload, even if it looks like a flag.\n\
+        "Publishes a message to all subscribers of a topic. Put -- before a payload that spells one \
+         of the flags.\n\
          \n\
          If the payload is -, each line of standard input is published as a message. If the agent \
          restarts in the meantime, the command waits up to a minute for it. On failure, it reports \

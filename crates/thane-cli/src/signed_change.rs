@@ -2,7 +2,7 @@
 //! records, sign a change, and submit it.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, IsTerminal as _, Read as _};
+use std::io::{self, ErrorKind, Read as _};
 use std::path::Path;
 
 use thane::Error;
@@ -206,7 +206,7 @@ impl SignedChange {
         if lagging.is_empty() {
             return Ok(());
         }
-        refuse_on_terminal(
+        refuse(
             &format!(
                 "these members do not trust this operator key, and reject the change: {}",
                 lagging.join(", ")
@@ -418,20 +418,8 @@ pub fn warn(text: &str) {
     complain(&format!("Warning: {}\n", for_terminal(text)));
 }
 
-/// Whether a person is running the command, as opposed to a script that expects the result of
-/// earlier releases.
-pub(super) fn is_on_terminal() -> bool {
-    io::stdout().is_terminal()
-}
-
-/// Stops a person from making a risky change. A script gets a warning instead.
-pub(super) fn refuse_on_terminal(risk: &str, remedy: &str) -> CommandResult {
-    if is_on_terminal() {
-        return Err(Failure::with_hint(
-            format!("Nothing was changed, because {risk}."),
-            remedy,
-        ));
-    }
-    warn(risk);
-    Ok(())
+/// Refuses a change that would do more than the operator has asked for.
+pub(super) fn refuse(risk: &str, remedy: &str) -> CommandResult {
+    let problem = format!("Nothing was changed, because {risk}.");
+    Err(Failure::with_hint(problem, remedy))
 }

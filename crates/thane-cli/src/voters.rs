@@ -214,9 +214,9 @@ pub(super) fn add_flags() -> FlagSet {
 }
 
 pub(super) fn add(parsed: &Parsed, output: &mut Output) -> CommandResult {
+    directory::check(parsed, Change::Added)?;
     change(parsed, output, "add", "Added voter '{}'.")?;
-    directory::update(parsed, Change::Added);
-    Ok(())
+    directory::update(parsed, Change::Added)
 }
 
 pub(super) fn remove_flags() -> FlagSet {
@@ -237,8 +237,9 @@ pub(super) fn remove_flags() -> FlagSet {
 }
 
 pub(super) fn remove(parsed: &Parsed, output: &mut Output) -> CommandResult {
+    directory::check(parsed, Change::Removed)?;
     change(parsed, output, "remove", "Removed voter '{}'.")?;
-    directory::update(parsed, Change::Removed);
+    directory::update(parsed, Change::Removed)?;
     if let Ok(mut voters) = call(parsed, "getting the voters' status", &OrderStatus) {
         // This agent may not have seen the change yet.
         voters.retain(|voter| !parsed.args().contains(&voter.member));

@@ -40,6 +40,7 @@ use invoke::Payload;
 use lane::{Lane, Mark};
 use progress::Progress;
 use thane::CollectExt;
+use thane::access::{Kind, Level, Principal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -61,9 +62,30 @@ const IMMEDIATE: &str = "immediate";
 pub(crate) struct HandlerSpec {
     filters: Vec<EventFilter>,
     script: Arc<str>,
+    /// The filters and the position among the handlers, as in `user:deploy#2`. Logs, metrics and
+    /// `doctor` show this instead of the script, which can contain secrets.
+    name: Arc<str>,
     own_lane: bool,
     payload: Payload,
     timing: Timing,
+}
+
+/// How much a caller may see of the handlers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Detail {
+    Names,
+    /// Their scripts and the scripts' output.
+    Scripts,
+}
+
+impl Detail {
+    pub(crate) fn for_principal(principal: &Principal, agent: &str) -> Self {
+        if principal.may(Kind::Agent, agent, Level::Write) {
+            Self::Scripts
+        } else {
+            Self::Names
+        }
+    }
 }
 
 /// The error for a handler with an invalid filter.
@@ -81,11 +103,11 @@ pub(crate) struct InvalidHandler {
 
 impl HandlerSpec {
     /// Parses a handler. The first `=` ends the filters. Without one, the whole text is a script
-    /// that runs for every event.
+    /// that runs for every event. `position` starts at 1.
     ///
     /// # Errors
     /// The first invalid filter.
-    pub(crate) fn parse(text: &str) -> Result<Self, InvalidHandler> {
+    pub(crate) fn parse(text: &str, position: usize) -> Result<Self, InvalidHandler> {
         let (filters, script) = text.split_once('=').unwrap_or(("", text));
         let own_lane = filters.split(',').any(|part| part == OWN_LANE);
         let is_raw = filters.split(',').any(|part| part == RAW_INPUT);
@@ -109,20 +131,15 @@ impl HandlerSpec {
                 filter: filter.to_owned(),
                 script: script.to_owned(),
             })?;
+        let events = Some(events.join(",")).filter(|it| !it.is_empty());
         Ok(Self {
             filters,
             script: script.into(),
+            name: format!("{}#{position}", events.as_deref().unwrap_or("*")).into(),
             own_lane,
             payload,
             timing,
         })
-    }
-
-    /// Returns `TYPE:NAME` and the script for each filter, as `stats` lists them.
-    fn listing(&self) -> impl Iterator<Item = (String, String)> {
-        self.filters
-            .iter()
-            .map(|filter| (filter.listing(), self.script.to_string()))
     }
 
     /// Returns a handler for each filter. `taken` has the IDs of the earlier handlers.
@@ -131,6 +148,7 @@ impl HandlerSpec {
             id: HandlerId::next(filter, &self.script, taken),
             filter: filter.clone(),
             script: Arc::clone(&self.script),
+            name: Arc::clone(&self.name),
             payload: self.payload,
         };
         self.filters.iter().map(handler).collect()
@@ -153,9 +171,18 @@ impl HandlerSpec {
             .collect_set()
     }
 
-    /// Lists these handlers for `stats`.
-    pub(crate) fn list(specs: &[Self]) -> BTreeMap<String, String> {
-        specs.iter().flat_map(Self::listing).collect_map()
+    /// Lists handlers for `stats`, by `TYPE:NAME`.
+    pub(crate) fn list(specs: &[Self], detail: Detail) -> BTreeMap<String, String> {
+        let mut listing = BTreeMap::new();
+        for spec in specs {
+            let shown = match detail {
+                Detail::Names => &spec.name,
+                Detail::Scripts => &spec.script,
+            };
+            let filters = spec.filters.iter();
+            listing.extend(filters.map(|filter| (filter.listing(), shown.to_string())));
+        }
+        listing
     }
 
     /// Whether the handler runs in the shared lane.
@@ -215,7 +242,10 @@ impl Handlers {
         tasks: &mut JoinSet<()>,
     ) -> Self {
         self.limit.send_replace(limit);
-        faults::keep_scripts(|script| specs.iter().any(|spec| &*spec.script == script));
+        // After a reload, a name may belong to another script.
+        let before = self.lanes.iter().flat_map(|lane| lane.specs());
+        let kept: Vec<_> = before.filter(|spec| specs.contains(spec)).collect();
+        faults::keep_scripts(|name| kept.iter().any(|spec| &*spec.name == name));
         let (shared, alone): (Vec<_>, Vec<_>) =
             specs.iter().cloned().partition(HandlerSpec::shares_lane);
         let (immediate, coalesced) = shared
@@ -304,7 +334,7 @@ mod tests {
             ("user=", "user", ""),
             ("", "*", ""),
         ] {
-            let spec = HandlerSpec::parse(text).unwrap();
+            let spec = HandlerSpec::parse(text, 1).unwrap();
             assert_eq!(
                 spec.filters,
                 EventFilter::parse_list(filters).unwrap(),
@@ -335,7 +365,7 @@ mod tests {
             ("member-failed,own-lane=x", "member-failed", false),
             ("own-lane=x", "*", false),
         ] {
-            let spec = HandlerSpec::parse(text).unwrap();
+            let spec = HandlerSpec::parse(text, 1).unwrap();
             assert_eq!(
                 spec.filters,
                 EventFilter::parse_list(filters).unwrap(),
@@ -344,11 +374,11 @@ mod tests {
             assert_eq!(spec.shares_lane(), shares, "{text}");
         }
         assert!(
-            HandlerSpec::parse("own-lane,=x").is_ok(),
+            HandlerSpec::parse("own-lane,=x", 1).is_ok(),
             "an empty list is all events"
         );
         assert_eq!(
-            HandlerSpec::parse("own-lane,Own-Lane=x")
+            HandlerSpec::parse("own-lane,Own-Lane=x", 1)
                 .unwrap_err()
                 .filter,
             "Own-Lane"
@@ -375,7 +405,7 @@ mod tests {
                 "Invalid event script: Event ' query' invoking 'x'",
             ),
         ] {
-            let found = HandlerSpec::parse(text).unwrap_err().to_string();
+            let found = HandlerSpec::parse(text, 1).unwrap_err().to_string();
             assert!(
                 found.starts_with(message) && found.contains("; valid events are *, member-join,"),
                 "{found}"
@@ -385,14 +415,10 @@ mod tests {
 
     #[test]
     fn stats_list_each_filter() {
-        let spec = HandlerSpec::parse("user,user:deploy=x").unwrap();
-        let listing: Vec<_> = spec.listing().collect();
-        assert_eq!(
-            listing,
-            [
-                ("user:".into(), "x".into()),
-                ("user:deploy".into(), "x".into())
-            ]
-        );
+        let spec = HandlerSpec::parse("user,user:deploy=x", 1).unwrap();
+        let listing = |detail| Vec::from_iter(HandlerSpec::list(std::slice::from_ref(&spec), detail));
+        let entries = |shown: &str| ["user:", "user:deploy"].map(|it| (it.to_owned(), shown.to_owned()));
+        assert_eq!(listing(Detail::Scripts), entries("x"));
+        assert_eq!(listing(Detail::Names), entries("user,user:deploy#1"));
     }
 }

@@ -4,8 +4,8 @@ mod health;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Mutex;
+use std::time::Instant;
 
 use domain::base::iana::{Rcode, Rtype};
 use domain::base::{Header, Message, MessageBuilder};
@@ -16,7 +16,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use self::health::Health;
+use self::health::{Health, QUERY_TIMEOUT};
 use crate::Name;
 use crate::query::Transport;
 
@@ -28,8 +28,6 @@ const FORWARDED_STREAMS_MAX: usize = 128;
 /// Maximum number of concurrent lookups of the host names in our own responses. Further responses
 /// leave that to the client.
 const HOST_LOOKUPS_MAX: usize = 128;
-/// How long to wait for a recursor before trying the next. (Consul: `recursor_timeout`.)
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The UDP payload size that this server advertises in its own queries. Packets of this size are
 /// never fragmented.
 const PACKET_BYTES: u16 = 1232;
@@ -39,7 +37,7 @@ const ADDRESSES_MAX: usize = 16;
 /// The recursors, in the configured order.
 #[derive(Debug)]
 pub(crate) struct Recursors {
-    servers: Vec<Arc<Recursor>>,
+    servers: Vec<Recursor>,
     forwarded_packets: Semaphore,
     forwarded_streams: Semaphore,
     host_lookups: Semaphore,
@@ -55,7 +53,7 @@ impl Recursors {
     pub(crate) fn new(servers: &[SocketAddr]) -> Self {
         let servers = servers.iter().map(|&addr| {
             let health = Mutex::default();
-            Arc::new(Recursor { addr, health })
+            Recursor { addr, health }
         });
         Self {
             servers: servers.collect(),
@@ -69,7 +67,7 @@ impl Recursors {
         self.servers.is_empty()
     }
 
-    pub(crate) fn servers(&self) -> &[Arc<Recursor>] {
+    pub(crate) fn servers(&self) -> &[Recursor] {
         &self.servers
     }
 
@@ -86,24 +84,39 @@ impl Recursors {
             Transport::Tcp => &self.forwarded_streams,
         };
         let _permit = places.try_acquire().ok()?;
-        let (responsive, silent) = self.by_health();
-        // A silent server is the last resort only if there is no other: waiting for it would hold
-        // this place, and delay a failure that the client could act on.
-        let servers = if responsive.is_empty() {
-            silent
+        let now = Instant::now();
+        let is_silent = |server: &Recursor| lock(&server.health).is_silent(now);
+        // A head start only makes sense if another server may respond instead.
+        let patience = if self.servers.iter().all(is_silent) {
+            Patience::Full
         } else {
-            responsive
+            Patience::HeadStart
         };
-        ask(&servers, question, transport, answer_bytes_max).await
+        self.ask(question, transport, answer_bytes_max, patience)
+            .await
     }
 
-    /// Returns the servers that respond, and those that are silent. Probes the latter.
-    fn by_health(&self) -> (Vec<&Arc<Recursor>>, Vec<&Arc<Recursor>>) {
-        self.servers.iter().for_each(Recursor::probe_if_due);
-        let now = Instant::now();
-        self.servers
-            .iter()
-            .partition(|server| !lock(&server.health).is_silent(now))
+    /// Tries the servers in turn. The result is as for [`Self::forward`].
+    async fn ask(
+        &self,
+        question: &[u8],
+        transport: Transport,
+        answer_bytes_max: usize,
+        patience: Patience,
+    ) -> Option<Vec<u8>> {
+        let mut failure = None;
+        for server in &self.servers {
+            let query = server.query(question, transport, answer_bytes_max, patience);
+            let Some(answer) = query.await else {
+                continue;
+            };
+            let rcode = Header::for_message_slice(&answer).rcode();
+            if matches!(rcode, Rcode::NOERROR | Rcode::NXDOMAIN) {
+                return Some(answer);
+            }
+            failure = Some(answer);
+        }
+        failure
     }
 
     /// Resolves a host to addresses of one type, or of both types for [`Rtype::ANY`].
@@ -119,14 +132,14 @@ impl Recursors {
             let Some(question) = question(host, one) else {
                 continue;
             };
-            // The response is complete without these addresses, so it waits for no silent server.
-            let (servers, _silent) = self.by_health();
-            let mut answer = ask(&servers, &question, Transport::Udp, PACKET_BYTES.into()).await;
+            // The response is complete without these addresses, so it never waits long for a silent server.
+            let ask = |transport, bytes| self.ask(&question, transport, bytes, Patience::HeadStart);
+            let mut answer = ask(Transport::Udp, PACKET_BYTES.into()).await;
             if answer
                 .as_deref()
                 .is_some_and(|answer| Header::for_message_slice(answer).tc())
             {
-                answer = ask(&servers, &question, Transport::Tcp, usize::from(u16::MAX)).await;
+                answer = ask(Transport::Tcp, usize::from(u16::MAX)).await;
             }
             ips.extend(answer.map_or_default(|answer| read(&answer)));
         }
@@ -134,27 +147,11 @@ impl Recursors {
     }
 }
 
-/// Tries these servers in turn. The result is as for [`Recursors::forward`].
-async fn ask(
-    servers: &[&Arc<Recursor>],
-    question: &[u8],
-    transport: Transport,
-    answer_bytes_max: usize,
-) -> Option<Vec<u8>> {
-    let mut failure = None;
-    for server in servers {
-        let Some(answer) = server.query(question, transport, answer_bytes_max).await else {
-            // If only this name is slow, the probe's response clears the server before the next lookup.
-            server.probe_if_due();
-            continue;
-        };
-        let rcode = Header::for_message_slice(&answer).rcode();
-        if matches!(rcode, Rcode::NOERROR | Rcode::NXDOMAIN) {
-            return Some(answer);
-        }
-        failure = Some(answer);
-    }
-    failure
+/// How long a query waits for a silent server.
+#[derive(Debug, Clone, Copy)]
+enum Patience {
+    HeadStart,
+    Full,
 }
 
 impl Recursor {
@@ -163,8 +160,15 @@ impl Recursor {
         question: &[u8],
         transport: Transport,
         answer_bytes_max: usize,
+        patience: Patience,
     ) -> Option<Vec<u8>> {
         let sent = Instant::now();
+        let limit = match (patience, transport) {
+            (Patience::Full, _) => QUERY_TIMEOUT,
+            (_, Transport::Udp) => lock(&self.health).take_head_start(sent),
+            // The handshake takes another round trip.
+            (_, Transport::Tcp) => QUERY_TIMEOUT.min(2 * lock(&self.health).take_head_start(sent)),
+        };
         lock(&self.health).sent(sent);
         let queried = async {
             match transport {
@@ -172,10 +176,10 @@ impl Recursor {
                 Transport::Tcp => by_stream(self.addr, question).await,
             }
         };
-        let result = timeout(QUERY_TIMEOUT, queried).await;
+        let result = timeout(limit, queried).await;
         match result.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into())) {
             Ok(answer) => {
-                lock(&self.health).responded();
+                lock(&self.health).responded(sent.elapsed());
                 Some(answer)
             }
             Err(error) => {
@@ -184,20 +188,6 @@ impl Recursor {
                 None
             }
         }
-    }
-
-    /// Asks a silent server for `localhost`, which it can answer or refuse without any other server.
-    fn probe_if_due(self: &Arc<Self>) {
-        if !lock(&self.health).take_probe(Instant::now()) {
-            return;
-        }
-        let server = Arc::clone(self);
-        tokio::spawn(async move {
-            let question = question(&"localhost".parse().ok()?, Rtype::A)?;
-            server
-                .query(&question, Transport::Udp, PACKET_BYTES.into())
-                .await
-        });
     }
 }
 

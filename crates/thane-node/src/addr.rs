@@ -275,5 +275,15 @@ fn split_join(text: &str, default_port: u16) -> Result<Place, Error> {
     Ok(Place::new(host, port, default_port))
 }
 
+/// Whether the only name to join is this member's own, and does not resolve. It then stands for the
+/// member's address, so that a cluster of one needs no DNS.
+pub(crate) fn is_only_own_name(
+    targets: &[JoinTarget],
+    unresolved: &[(String, String)],
+    name: &str,
+) -> bool {
+    targets.is_empty() && matches!(unresolved, [(given, _reason)] if given == name)
+}
+
 #[cfg(test)]
 mod tests;

@@ -12,5 +12,6 @@ mod slots;
 mod state;
 
 pub(crate) use self::output::{prefix, shortened};
+pub use self::probe::http::without_secrets;
 pub use self::probe::tls::{CheckTls, server_verifier, unusable_pair};
 pub(crate) use self::schedule::Schedule;

@@ -12,7 +12,7 @@ mod registry;
 
 pub use thane_config::document;
 
-pub use self::checks::{CheckTls, children, server_verifier, unusable_pair};
+pub use self::checks::{CheckTls, children, server_verifier, unusable_pair, without_secrets};
 pub use self::registry::{
     Attachment, Claim, Counters, ExistingChecks, External, ExternalCheck, ExternalPart,
     FailureMark, OwnCheck, Owner, Registry, RegistryError, Source,

@@ -12,8 +12,7 @@
 //! out the help text.
 //!
 //! Commands that Serf does not have can relax these rules: [`FlagSet::mixed`] allows flags
-//! anywhere, and [`FlagSet::with_payload`] treats the second positional argument as data, whatever
-//! it looks like.
+//! anywhere, and [`FlagSet::with_payload`] lets the second positional argument start with a dash.
 //!
 //! A [`Flag`] constant holds a flag's name and the type of its value, so the compiler checks both
 //! wherever the flag is used. A command adds the flag to its [`FlagSet`], with a default and a help
@@ -91,6 +90,9 @@ pub enum FlagError {
     /// This argument has three dashes, or a dash without a name.
     #[error("bad flag syntax: {0}")]
     Syntax(String),
+    /// This argument is in the place of the data, but is also a valid flag.
+    #[error("ambiguous argument: {}", go_quote(.0))]
+    Ambiguous(String),
 }
 
 /// The definition of one flag.
@@ -181,8 +183,9 @@ impl FlagSet {
         self
     }
 
-    /// Treats the argument after the first positional one as data, even if it is `-h` or looks like
-    /// a flag. Flags go before the first positional argument or after the data.
+    /// Treats the argument after the first positional one as data, even if it starts with a dash. Data
+    /// that spells one of the flags must follow `--`. Flags go before the first positional argument
+    /// or after the data.
     pub fn with_payload(mut self) -> Self {
         self.placement = Placement::AroundPayload;
         self
@@ -293,14 +296,15 @@ impl FlagSet {
             .collect();
         let mut at = 0;
         let mut places = Vec::new();
-        let mut has_doubtful_payload = false;
         while let Some(argument) = arguments.get(at) {
             if self.placement == Placement::AroundPayload && places.len() == 1 {
                 if argument == "--" && at + 1 < arguments.len() {
                     places.extend(at + 1..arguments.len());
                     break;
                 }
-                has_doubtful_payload = at + 1 == arguments.len() && self.knows(argument);
+                if self.knows(argument) {
+                    return Err(FlagError::Ambiguous(argument.clone()));
+                }
                 places.push(at);
                 at += 1;
                 continue;
@@ -370,7 +374,6 @@ impl FlagSet {
             arguments: words,
             places,
             raw_arguments: Vec::new(),
-            has_doubtful_payload,
         })
     }
 
@@ -434,6 +437,10 @@ impl FlagSet {
             FlagError::Syntax(given) => {
                 format!("Invalid flag {given}. Write -name=VALUE or --name=VALUE.")
             }
+            FlagError::Ambiguous(given) => format!(
+                "{given} is in the place of the data. If it is a flag, put it before the other \
+                 arguments. If it is the data, put -- before it."
+            ),
             FlagError::Help | FlagError::Version => String::new(),
         };
         format!(
@@ -599,7 +606,6 @@ pub struct Parsed {
     places: Vec<usize>,
     /// The positional arguments as raw bytes, if they are known.
     raw_arguments: Vec<OsString>,
-    has_doubtful_payload: bool,
 }
 
 impl Parsed {
@@ -612,13 +618,6 @@ impl Parsed {
             .map(|place| arguments[*place].clone())
             .collect();
         self
-    }
-
-    /// Returns the payload if it may have been meant as a flag: it matches one of the command's
-    /// flags, and nothing follows it.
-    pub fn doubtful_payload(&self) -> Option<&str> {
-        self.has_doubtful_payload
-            .then(|| self.arguments[1].as_str())
     }
 
     /// The flag's value if the flag was given, even if that value equals the default.
@@ -685,7 +684,6 @@ impl Parsed {
             arguments: Vec::new(),
             places: Vec::new(),
             raw_arguments: Vec::new(),
-            has_doubtful_payload: false,
             ..self.clone()
         }
     }

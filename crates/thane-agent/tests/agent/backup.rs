@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::support::commands::{output_of, refused_on_terminal, try_command, wait_for_output};
+use crate::support::commands::{output_of, refused, try_command, wait_for_output};
 use crate::support::{Agent, agent};
 use crate::voters::Folders;
 
@@ -383,9 +383,9 @@ fn the_data_of_another_cluster_replaces_neither_a_backup_nor_a_store() {
     );
     run(&a, "kv put color blue");
     run(&a, &format!("backup save {file}"));
-    refused_on_terminal(&other, &["backup", "save", &file], "has none of its keys");
+    refused(&other, &["backup", "save", &file], "has none of its keys");
     run(&other, "kv put size 1");
-    refused_on_terminal(&other, &["backup", "save", &file], "has none of its keys");
+    refused(&other, &["backup", "save", &file], "has none of its keys");
     fails(
         &other,
         &format!("backup restore {file}"),
@@ -393,12 +393,8 @@ fn the_data_of_another_cluster_replaces_neither_a_backup_nor_a_store() {
     );
     run(&a, &format!("backup restore {file}"));
     let earlier = fs::read(&file).unwrap();
-    run(&other, &format!("backup save {file}"));
-    assert_eq!(
-        fs::read(format!("{file}.previous")).unwrap(),
-        earlier,
-        "a script loses nothing"
-    );
+    run(&other, &format!("backup save -force {file}"));
+    assert_ne!(fs::read(&file).unwrap(), earlier);
 }
 
 #[test]

@@ -251,7 +251,7 @@ fn sigusr1_writes_the_last_minute_to_standard_error() {
     let wanted = [
         "[C] 'serf-agent.agent.ipc.accept': Count: 1 Sum: 1.000 LastUpdated: ",
         "[C] 'serf-agent.serf.events.deploy_now': Count: 1 Sum: 1.000 LastUpdated: ",
-        "[S] 'serf-agent.agent.invoke.true': Count: 1 Sum: ",
+        "[S] 'serf-agent.agent.invoke.user#1': Count: 1 Sum: ",
         "[S] 'serf-agent.memberlist.gossip': Count: ",
         // The health score depends on the machine's load.
         "[G] 'serf-agent.memberlist.health.score': ",

@@ -203,7 +203,7 @@ impl Replay {
         };
         let mut log = self.log.clone();
         let expected = case.log.iter().filter(|line| !is_by_luck(line, case));
-        let mut expected: Vec<String> = expected.map(|line| steady(line)).collect();
+        let mut expected: Vec<String> = expected.map(|line| steady(&named(line, case))).collect();
         match differs(name) {
             None => {
                 same_outputs();
@@ -251,11 +251,9 @@ impl Replay {
             }
             Some(Differs::TruncationTold) => {
                 same_outputs();
-                expected.push(
-                    "[WARN] agent: Script 'seq 1 3000' generated 13893 bytes of output, truncated \
-                     to 8192"
-                        .to_owned(),
-                );
+                let warning = "[WARN] agent: Script 'seq 1 3000' generated 13893 bytes of output, \
+                               truncated to 8192";
+                expected.push(named(warning, case));
             }
             Some(Differs::StreamFirst) => return,
         }
@@ -265,13 +263,25 @@ impl Replay {
     }
 }
 
+/// Replaces the script in one of Serf's log lines with its handler's name.
+fn named(line: &str, case: &Behaviour) -> String {
+    let mut line = line.to_owned();
+    for (handler, position) in case.handlers.iter().zip(1..) {
+        let (filter, script) = handler.split_once('=').unwrap_or(("", handler));
+        let filter = if filter.is_empty() { "*" } else { filter };
+        let name = format!("cript '{filter}#{position}'");
+        line = line.replace(&format!("cript '{script}'"), &name);
+    }
+    line
+}
+
 /// Whether this line reports a slow script only because of machine load. A script is reliably slow
 /// only if it sleeps for more than the one-second threshold, and was also slow in the recording.
 fn is_by_luck(line: &str, case: &Behaviour) -> bool {
     let is_certain = || {
         case.log
             .iter()
-            .any(|recorded| recorded == line && !line.contains("sleep 1"))
+            .any(|it| [it.clone(), named(it, case)].iter().any(|it| it == line) && !it.contains("sleep 1"))
     };
     line.contains("slow, execution exceeding") && !is_certain()
 }

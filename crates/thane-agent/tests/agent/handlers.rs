@@ -100,8 +100,8 @@ fn members_are_passed_as_lines_and_a_failing_script_is_logged() {
         file.wait_for("alpha"),
         "alpha\t127.0.0.1\tweb\tdc=east,role=web\n"
     );
-    let output = agent.wait_for("[ERR] agent: Error invoking script 'cat >> ");
-    assert!(output.contains("; exit 7': exit status 7"), "{output}");
+    let output = agent.wait_for("[ERR] agent: Error invoking script 'member-join#1': exit status 7");
+    assert!(!output.contains("cat >>"), "{output}");
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     let response = sender.take_until(|value| value["Type"] == "response");
     assert_eq!(response["Payload"]["$bin"], "616c6976650a");
     let text = metrics(&metrics_addr);
-    let script = hang.script();
+    let script = "user#1";
     // One event is being handled, and 4,096 are queued.
     let dropped = sample(
         &text,
@@ -263,7 +263,7 @@ fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     agent.wait_for("slow, execution exceeding 1s");
     agent.wait_for("is too slow: 4096");
     let printed = agent.output();
-    let lines = printed.lines().filter(|line| line.contains(&script));
+    let lines = printed.lines().filter(|line| line.contains(script));
     // On a slow machine, the agent also logs once a minute that the script is still running.
     let lines: Vec<&str> = lines
         .filter(|line| !line.contains("has been running for"))

@@ -8,7 +8,7 @@ use serde_json::Value;
 use thane::access::{NewToken, OperatorKey, Record, Rules, Snapshot};
 use thane_wire::rpc::{ListOperatorRecords, Request, SubmitOperatorRecords, ThaneRequest};
 
-use crate::support::commands::{refused_on_terminal, try_command, wait_for_output};
+use crate::support::commands::{refused, try_command, wait_for_output};
 use crate::support::operator::Operator;
 use crate::support::{Agent, agent};
 
@@ -271,7 +271,7 @@ fn records_reach_other_cells_even_if_they_missed_the_command() {
 
     wait_for_output(&eu, &["cells"], "2 cells");
     let words = operator.words("acl token revoke -operator-key=@new early");
-    refused_on_terminal(
+    refused(
         &eu,
         &words.iter().map(String::as_str).collect::<Vec<_>>(),
         "reject the change: b.",

@@ -218,7 +218,7 @@ fn handlers_answer_as_serfs_do() {
         assert_eq!(answer(silent, timeout_ms), None, "{silent}");
     }
     for line in [
-        "[ERR] agent: Error invoking script 'echo partial; exit 1': exit status 1",
+        "[ERR] agent: Error invoking script 'query:fails#2': exit status 1",
         "[INFO] agent: Received event: query: both",
         "[DEBUG] agent: Requesting query send: both. Payload: \"in\"",
         "[DEBUG] agent: Event 'query' script output: out",

@@ -269,12 +269,12 @@ impl Drop for Killed {
 #[test]
 fn a_script_that_never_ends_holds_up_neither_the_agent_nor_its_end() {
     let agent = Agent::start(&["-node=alpha", "-event-handler=exec sleep 1000"]);
-    agent.wait_for("Script 'exec sleep 1000' slow");
+    agent.wait_for("Script '*#1' slow");
     let mut client = agent.client();
     for seq in 2..4200 {
         assert_eq!(client.ask(seq, &event("load"), 1), [ok(seq)]);
     }
-    agent.wait_for("Script 'exec sleep 1000' is too slow: 4096 events are queued");
+    agent.wait_for("Script '*#1' is too slow: 4096 events are queued");
     let children = Command::new("pgrep")
         .arg("-P")
         .arg(agent.id().to_string())

@@ -42,6 +42,12 @@ pub(crate) fn try_command(agent: &Agent, words: &[&str]) -> (bool, String) {
     (output.status.success(), String::from_utf8(printed).unwrap())
 }
 
+/// Runs a command with its output in a pipe, where it must fail with this text.
+pub(crate) fn refused(agent: &Agent, words: &[&str], reason: &str) {
+    let (has_succeeded, text) = try_command(agent, words);
+    assert!(!has_succeeded && text.contains(reason), "{words:?}: {text}");
+}
+
 /// Runs a command on a terminal, where it must fail with this text.
 pub(crate) fn refused_on_terminal(agent: &Agent, words: &[&str], reason: &str) {
     use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};

@@ -10,7 +10,7 @@ use thane_term::output::{CommandResult, Failure, Output};
 use crate::connection::connect;
 use crate::operator::checkpoint::sign_if_due;
 use crate::signed_change::{
-    SignedChange, fetch, read_text, refuse_on_terminal, warn, with_operator_key,
+    SignedChange, fetch, read_text, refuse, warn, with_operator_key,
 };
 
 thane_term::flags! {
@@ -30,7 +30,7 @@ pub(super) fn flags() -> FlagSet {
     ))
     .flag(
         FORCE,
-        "Delete the policy even if tokens gain access because its restrictions end.",
+        "Delete or empty the policy even if tokens gain access because its restrictions end.",
     )
     .example("thane acl policy set -operator-key=operator.key vault vault.hcl")
     .example("thane acl policy show dashboard")
@@ -57,11 +57,6 @@ fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> CommandR
     for warning in &warnings {
         warn(warning);
     }
-    if rules.iter().len() == 0 {
-        warn(&format!(
-            "'{file}' has no rules, so the policy grants nothing"
-        ));
-    }
     let mut change = SignedChange::begin_edit(parsed, "setting the policy")?;
     let done = if change.known.policy(name).is_some() {
         "Updated"
@@ -72,6 +67,14 @@ fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> CommandR
         .key
         .set_policy(&change.known, name, &rules, SystemTime::now());
     if signed.is_ok() {
+        if rules.iter().len() == 0 {
+            let cause = format!("'{file}' has no rules, and emptying '{name}'");
+            let users = users(parsed, &change.known, name)?;
+            refuse_gains(parsed, &change.known, &users, name, &cause)?;
+            warn(&format!(
+                "'{file}' has no rules, so the policy grants nothing"
+            ));
+        }
         sign_if_due(parsed, &mut change)?;
     }
     change.submit(signed.map(|record| vec![record]))?;
@@ -91,32 +94,15 @@ fn show(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
 
 fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let change = SignedChange::begin_edit(parsed, "deleting the policy")?;
-    // Either clock may be ahead, so a token counts as expired only if both agree.
-    let agent_time = super::token_clock(parsed)?.unwrap_or(SystemTime::UNIX_EPOCH);
-    let now = agent_time.min(SystemTime::now());
-    let valid = change.known.tokens().filter(|token| !token.is_expired(now));
-    let users: Vec<_> = valid
-        .filter(|token| token.policies.iter().any(|policy| policy == name))
-        .collect();
-    let mut gains: Vec<_> = users
-        .iter()
-        .filter_map(|token| gain(&change.known, token, name))
-        .collect();
-    let users = users.len();
+    let users = users(parsed, &change.known, name)?;
     let signed = change
         .key
         .delete_policy(&change.known, name, SystemTime::now());
-    if signed.is_ok() && !gains.is_empty() && !parsed[FORCE] {
-        gains.sort_unstable();
-        refuse_on_terminal(
-            &format!(
-                "deleting '{name}' gives tokens more access: {}",
-                gains.join("; ")
-            ),
-            "Revoke these tokens or narrow their other policies first. If they should have that \
-             access, add -force.",
-        )?;
+    if signed.is_ok() {
+        let cause = format!("deleting '{name}'");
+        refuse_gains(parsed, &change.known, &users, name, &cause)?;
     }
+    let users = users.len();
     change.submit(signed.map(|record| vec![record]))?;
     if users > 0 {
         warn(&format!(
@@ -125,6 +111,37 @@ fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
         ));
     }
     Ok(output.line(&format!("Deleted policy '{name}'."))?)
+}
+
+/// Returns the valid tokens that have a policy.
+fn users<'a>(parsed: &Parsed, known: &'a Snapshot, name: &str) -> Result<Vec<&'a Token>, Failure> {
+    // Either clock may be ahead, so a token counts as expired only if both agree.
+    let agent_time = super::token_clock(parsed)?.unwrap_or(SystemTime::UNIX_EPOCH);
+    let now = agent_time.min(SystemTime::now());
+    let valid = known.tokens().filter(|token| !token.is_expired(now));
+    let has_policy = |token: &&Token| token.policies.iter().any(|policy| policy == name);
+    Ok(valid.filter(has_policy).collect())
+}
+
+/// Refuses to take a policy's rules away if one of its `users` would gain access.
+fn refuse_gains(
+    parsed: &Parsed,
+    known: &Snapshot,
+    users: &[&Token],
+    name: &str,
+    cause: &str,
+) -> CommandResult {
+    let gains = users.iter().filter_map(|token| gain(known, token, name));
+    let mut gains: Vec<_> = gains.collect();
+    if gains.is_empty() || parsed[FORCE] {
+        return Ok(());
+    }
+    gains.sort_unstable();
+    refuse(
+        &format!("{cause} gives tokens more access: {}", gains.join("; ")),
+        "Revoke these tokens or narrow their other policies first. If they should have that \
+         access, add -force.",
+    )
 }
 
 /// Describes the restrictions that would end for a token if one of its policies were deleted.

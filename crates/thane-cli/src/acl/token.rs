@@ -91,6 +91,7 @@ fn new_token(parsed: &Parsed, name: &str) -> Result<NewToken, Failure> {
 
 fn create(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let token = new_token(parsed, name)?;
+    let directory = InitDirectory::open(parsed)?;
     let mut change = SignedChange::begin_with_any_token(parsed, "creating the token")?;
     let signed = change
         .key
@@ -98,14 +99,16 @@ fn create(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     if signed.is_ok() {
         sign_if_due(parsed, &mut change)?;
     }
-    submit(parsed, &mut change, signed.map(|record| vec![record]))?;
-    report(parsed, &change, &token, output)
+    let signed = signed.map(|record| vec![record]);
+    change.submit_part(signed.clone())?;
+    let updated = update_directory(directory, &change, signed);
+    report(parsed, &change, &token, output).and(updated)
 }
 
 fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let mut token = new_token(parsed, name)?;
     // A concurrent rotation must see this one's token.
-    let directory = InitDirectory::find(parsed);
+    let mut directory = InitDirectory::open(parsed)?;
     let mut change = SignedChange::begin_with_any_token(parsed, "rotating the token")?;
     let known = &change.known;
     let now = SystemTime::now();
@@ -132,7 +135,7 @@ fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     if !parsed.is_set(POLICY) {
         token.policies = policies;
     }
-    let with_env = directory.as_ref().filter(|directory| {
+    let with_env = directory.as_mut().filter(|directory| {
         let current = directory
             .admin_token()
             .and_then(|id| known.tokens().find(|it| it.id == id));
@@ -142,20 +145,21 @@ fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let signed = change.key.rotate_token(known, &token, now);
     change.submit_part(signed.clone())?;
     let saved = with_env.map_or(Ok(()), |directory| directory.set_admin_token(&token.secret));
-    update_directory(directory, &change, signed);
-    report(parsed, &change, &token, output).and(saved)
+    let updated = update_directory(directory, &change, signed);
+    report(parsed, &change, &token, output)
+        .and(saved)
+        .and(updated)
 }
 
-fn submit(parsed: &Parsed, change: &mut SignedChange, signed: Signed) -> CommandResult {
-    change.submit_part(signed.clone())?;
-    update_directory(InitDirectory::find(parsed), change, signed);
-    Ok(())
-}
-
-fn update_directory(directory: Option<InitDirectory>, change: &SignedChange, submitted: Signed) {
-    if let Some(directory) = directory {
-        directory.update_tokens(&[change.known.records(), &submitted.unwrap_or_default()].concat());
-    }
+fn update_directory(
+    directory: Option<InitDirectory>,
+    change: &SignedChange,
+    submitted: Signed,
+) -> CommandResult {
+    let Some(mut directory) = directory else {
+        return Ok(());
+    };
+    directory.update_tokens(&[change.known.records(), &submitted.unwrap_or_default()].concat())
 }
 
 /// Prints the secret of a token that has been submitted.
@@ -195,6 +199,7 @@ fn is_refused(parsed: &Parsed, secret: &str) -> bool {
 }
 
 fn revoke(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
+    let directory = InitDirectory::open(parsed)?;
     let mut change = SignedChange::begin_edit(parsed, "revoking the token")?;
     let now = SystemTime::now();
     let is_own = change
@@ -202,12 +207,14 @@ fn revoke(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
         .token(&token(parsed), now)
         .is_some_and(|own| own.name == name);
     let signed = change.key.revoke_token(&change.known, name, now);
-    submit(parsed, &mut change, signed)?;
+    change.submit_part(signed.clone())?;
+    let updated = update_directory(directory, &change, signed);
     if is_own {
         warn(
             "you have revoked your own token; 'thane acl token rotate admin' creates one with the \
              operator key",
         );
     }
-    Ok(output.line(&format!("Revoked token '{name}'."))?)
+    output.line(&format!("Revoked token '{name}'."))?;
+    updated
 }

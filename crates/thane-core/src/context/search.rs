@@ -21,6 +21,8 @@ pub(crate) struct Search {
     pub(crate) rejoin: Attempt,
     /// The members of the previous run, until the service catalog no longer misses them.
     pub(crate) former: BTreeSet<Arc<str>>,
+    /// The layers whose replicas have caught up, in this run or with the same data directory.
+    pub(crate) caught_up: BTreeSet<u8>,
     /// The progress that the layers were last notified of.
     pub(crate) reported: Progress,
 }

@@ -5,9 +5,12 @@
 //! there, and waits until the receiver has it on disk (`transfer`). On every other member, it
 //! responds to those requests (`messages`), and remembers who has announced a stop (`peers`).
 //!
+//! The layer also remembers which replicas have ever caught up (`caught_up`).
+//!
 //! The application sends [`Command::Advance`] until the [`Status`] has an outcome. Turn the layer on
 //! with [`enable`].
 
+mod caught_up;
 mod messages;
 mod peers;
 mod transfer;
@@ -21,6 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::wire::{self, Most, Unbounded, wire};
 
+use self::caught_up::CaughtUp;
 use self::messages::{Message, Request, Response, State};
 use self::peers::{HAS_DISK, Peers};
 use self::transfer::Transfer;
@@ -30,7 +34,7 @@ use crate::layer::rows::Changes;
 use crate::layer::{Heard, Layer, LayerContext};
 use crate::layers::kv::{self, Kv};
 use crate::layers::operator::{self, Operator};
-use crate::layers::replication::{Custodian, Durability, HANDOVER_LAYER};
+use crate::layers::replication::{Custodian, Durability, HANDOVER_LAYER, SAVE_TIMER};
 use crate::layers::topics::{self, Topics};
 use crate::membership::capabilities::Capabilities;
 
@@ -49,9 +53,8 @@ const LAYERS: [u8; 5] = [
 
 /// The key of the row that has the [`LastStop`]. It ends in the version of that format.
 const LAST_STOP_ROW: &[u8] = b"stop1";
-/// The timer that repeats a failed removal of that row, and its delay.
-const RETRY: u64 = 0;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delay before a failed write is repeated, or a replica's disk is checked again.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Adds the layer to a node's settings. Stopping members prefer a receiver that `has_disk`.
 pub fn enable(config: &mut Config, has_disk: bool) {
@@ -140,6 +143,7 @@ pub(crate) struct Handover {
     has_disk: bool,
     /// The row of the previous run, until it has been removed from the disk.
     last_stop: Option<LastStop>,
+    caught_up: CaughtUp,
     peers: Peers,
     stop: Option<Stop>,
 }
@@ -179,6 +183,11 @@ fn for_each_replica(
     }
 }
 
+fn save_after(cx: &mut LayerContext<'_>, delay: Duration) {
+    // The layer has no other timer.
+    _ = cx.set_timer(SAVE_TIMER, delay);
+}
+
 fn seek_missing_receipts(cx: &mut LayerContext<'_>) {
     for_each_replica(cx, |replica, cx| {
         if replica.custody().unshared() > 0 {
@@ -206,16 +215,32 @@ impl Handover {
                 replica.custody().count_own(unshared);
             });
         }
-        self.remove_last_stop(cx);
+        // Records are written in order, so the row is gone before any new write is acknowledged.
+        self.write_rows(cx, false);
+        // By then, the members of the previous run have been restored too.
+        save_after(cx, Duration::ZERO);
     }
 
-    /// Records are written in order, so the row is gone before any new write is acknowledged.
-    fn remove_last_stop(&self, cx: &mut LayerContext<'_>) {
+    /// Removes the row of the last stop, and updates the other one.
+    fn write_rows(&mut self, cx: &mut LayerContext<'_>, is_writing: bool) {
+        let mut changes = Changes::default();
         if self.last_stop.is_some() {
-            let mut changes = Changes::default();
             changes.remove_one(LAST_STOP_ROW);
-            // The layer has at most two records at a time, which always fit the node's queue.
-            _ = cx.keep(changes.record());
+        }
+        let has_changes = self.caught_up.write(&mut changes) || self.last_stop.is_some();
+        let has_failed = has_changes && cx.keep(changes.record()).is_err();
+        if has_failed {
+            self.caught_up.write_failed();
+        }
+        if has_failed || is_writing {
+            save_after(cx, RETRY_DELAY);
+        }
+    }
+
+    fn save(&mut self, cx: &mut LayerContext<'_>) {
+        if self.has_disk {
+            let is_writing = self.caught_up.update(cx);
+            self.write_rows(cx, is_writing);
         }
     }
 
@@ -359,6 +384,7 @@ impl Layer for Handover {
                     let unshared = Vec::new();
                     self.last_stop = Some(wire::decode(value).unwrap_or(LastStop { unshared }));
                 }
+                self.caught_up = CaughtUp::restore(cx, &rows);
                 self.resume_custody(cx);
             }
             Command::Submitted { records } => {
@@ -394,16 +420,21 @@ impl Layer for Handover {
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _: u64, result: Result<(), String>) {
         match result {
             Ok(()) => self.last_stop = None,
-            // The layer has no other timer.
-            Err(_) => _ = cx.set_timer(RETRY, RETRY_DELAY),
+            Err(_) => {
+                self.caught_up.write_failed();
+                save_after(cx, RETRY_DELAY);
+            }
         }
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
-        self.remove_last_stop(cx);
+        self.save(cx);
     }
 
     fn stopping(&mut self, cx: &mut LayerContext<'_>) {
+        self.save(cx);
+        // A later retry must not remove the row that follows.
+        self.last_stop = None;
         self.void_late_receipts(cx);
         let stopping = self.stop.as_ref().map_or_default(|it| it.stopping.clone());
         let peers = self.peers.except(&stopping);

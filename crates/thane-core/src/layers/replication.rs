@@ -15,7 +15,7 @@ mod rumors;
 mod schedule;
 
 pub(crate) use self::comparisons::{Comparisons, Incoming, respond};
-pub(crate) use self::custody::{Custodian, Custody, Durability, HANDOVER_LAYER, Mark};
+pub(crate) use self::custody::{Custodian, Custody, Durability, HANDOVER_LAYER, Mark, SAVE_TIMER};
 pub(crate) use self::freshness::{
     Behind, Judge, Judged, PeerState, Published, Quorum, Verdict, has_majority,
 };

@@ -1,7 +1,8 @@
 //! Tests whether an agent could start with some settings on this machine, as this user and in this
 //! sandbox, without disturbing the agent that is running.
 
-use std::collections::BTreeSet;
+mod sockets;
+
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
@@ -11,13 +12,11 @@ use rustix::fs::{Access, access};
 use thane::blocking::spawn_blocking;
 use thane_term::{hostport, unix_socket};
 
+use self::sockets::Sockets;
 use super::listeners::host_and_port;
 use super::settings::Settings;
 use super::validation;
 use crate::systemd;
-
-/// The state of a listening socket in `/proc/net/tcp`.
-const LISTENING: &str = "0A";
 
 /// Returns the reasons why a start would fail. `running` is the process whose ports would be free by
 /// then.
@@ -150,7 +149,7 @@ fn listener_errors(settings: &Settings, gossip: SocketAddr, running: u32) -> Vec
         .dns_addrs
         .iter()
         .map(|address| ("dns-addr", address));
-    let own_ports = listening_ports(running);
+    let sockets = Sockets::read(running);
 
     let mut errors = Vec::new();
     for (flag, address) in streams.chain(dns).chain([("bind", &gossip)]) {
@@ -158,12 +157,8 @@ fn listener_errors(settings: &Settings, gossip: SocketAddr, running: u32) -> Vec
         let Ok((host, port)) = host_and_port(flag, address) else {
             continue;
         };
-        let Err(error) = try_listen(host, port, matches!(flag, "dns-addr" | "bind")) else {
-            continue;
-        };
-        // If the agent's sockets are hidden, a port that is in use is most likely its own.
-        let is_own = own_ports.as_ref().is_none_or(|ports| ports.contains(&port));
-        if error.kind() != io::ErrorKind::AddrInUse || !is_own {
+        let needs_udp = matches!(flag, "dns-addr" | "bind");
+        if let Err(error) = try_listen(host, port, needs_udp, sockets.as_ref()) {
             errors.push(format!(
                 "Invalid {flag}: cannot listen on {address}: {}",
                 hostport::error_text(&error)
@@ -173,39 +168,23 @@ fn listener_errors(settings: &Settings, gossip: SocketAddr, running: u32) -> Vec
     errors
 }
 
-fn try_listen(host: &str, port: u16, needs_udp: bool) -> io::Result<()> {
+/// Fails unless the address is free, or will be once the running agent has stopped.
+fn try_listen(host: &str, port: u16, needs_udp: bool, sockets: Option<&Sockets>) -> io::Result<()> {
     let host = if host.is_empty() { "0.0.0.0" } else { host };
     let addresses: Vec<_> = (host, port).to_socket_addrs()?.collect();
     // Of a name's addresses, the agent may have one and leave the others unused.
-    let listener = TcpListener::bind(&addresses[..])?;
-    if needs_udp && port != 0 {
-        UdpSocket::bind(listener.local_addr()?)?;
-    }
-    Ok(())
-}
-
-/// The TCP ports on which a process listens, or `None` if the system does not show them.
-fn listening_ports(process: u32) -> Option<BTreeSet<u16>> {
-    let descriptors = fs::read_dir(format!("/proc/{process}/fd")).ok()?;
-    let targets = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
-    let sockets: BTreeSet<_> = targets
-        .filter_map(|target| Some(target.to_str()?.to_owned()))
-        .collect();
-    if sockets.is_empty() {
-        return None;
-    }
-
-    let ipv4 = fs::read_to_string(format!("/proc/{process}/net/tcp")).ok()?;
-    let ipv6 = fs::read_to_string(format!("/proc/{process}/net/tcp6")).unwrap_or_default();
-    let ports = ipv4.lines().chain(ipv6.lines()).filter_map(|line| {
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let [_, local, _, LISTENING, _, _, _, _, _, inode, ..] = fields[..] else {
-            return None;
-        };
-        let port = u16::from_str_radix(local.rsplit(':').next()?, 16).ok()?;
-        sockets
-            .contains(&format!("socket:[{inode}]"))
-            .then_some(port)
+    let bound = TcpListener::bind(&addresses[..]).and_then(|listener| {
+        if needs_udp && port != 0 {
+            UdpSocket::bind(listener.local_addr()?)?;
+        }
+        Ok(())
     });
-    Some(ports.collect())
+    // If the agent's sockets are hidden, an address that is in use is most likely its own.
+    let will_be_free = |address| sockets.is_none_or(|it| it.is_only_agents(address, needs_udp));
+    match bound {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+            addresses.into_iter().any(will_be_free).ok_or(error)
+        }
+        other => other,
+    }
 }

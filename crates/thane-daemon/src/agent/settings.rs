@@ -212,7 +212,8 @@ impl Settings {
         let handlers = config
             .list(keys::EVENT_HANDLERS)
             .iter()
-            .map(|spec| HandlerSpec::parse(spec));
+            .zip(1..)
+            .map(|(spec, position)| HandlerSpec::parse(spec, position));
         let handlers = handlers.collect::<Result<_, _>>()?;
         let discovery = discovery(&config)?;
 

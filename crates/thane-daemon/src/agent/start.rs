@@ -25,7 +25,7 @@ use super::settings::{Place, Settings};
 use super::{address, dev, keyring_file};
 use crate::events::deliver_events;
 use crate::events::hub::Timing;
-use crate::handlers::{HandlerSpec, Handling};
+use crate::handlers::Handling;
 use crate::history::Recording;
 use crate::logging::{Console, Log};
 use crate::mdns::{self, MdnsConfig, MdnsHandle};
@@ -110,7 +110,7 @@ pub(super) async fn start(
     let order = start_order(settings, &node).map_err(failed);
     let order = or_shut_down(&node, order).await?;
     metrics.report_access(&access.authorizer);
-    let mut agent = Agent::new(node, log.clone(), HandlerSpec::list(&settings.handlers));
+    let mut agent = Agent::new(node, log.clone(), settings.handlers.clone());
     agent.protocol = protocol.ok().flatten().unwrap_or(PROTOCOL_MAX);
     agent.persist_tags = settings
         .tags_file

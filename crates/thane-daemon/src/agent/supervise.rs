@@ -26,6 +26,7 @@ use super::settings::Settings;
 use super::signals::{self, Caught, Held, Signals};
 use super::start::{Running, discover, start};
 use super::{config, operator_keys, preflight, serving, validation};
+use crate::handlers::Detail;
 use crate::handlers::reap_orphans;
 use crate::logging::{Console, Log, LogLevel, SyslogSink};
 use crate::metrics::Metrics;
@@ -441,7 +442,7 @@ impl<'a> Supervisor<'a> {
     /// Prints the state on standard error, where Go's runtime prints its goroutines.
     async fn quit(&self) -> End {
         complain("SIGQUIT: quit\n");
-        match timeout(QUIT_STATS_LIMIT, self.running.agent.stats()).await {
+        match timeout(QUIT_STATS_LIMIT, self.running.agent.stats(Detail::Names)).await {
             Ok(stats) => {
                 for (name, section) in stats {
                     complain(&format!("{name}:\n"));

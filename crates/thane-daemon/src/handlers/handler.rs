@@ -34,5 +34,7 @@ pub(super) struct Handler {
     pub(super) id: HandlerId,
     pub(super) filter: EventFilter,
     pub(super) script: Arc<str>,
+    /// What to show instead of the script.
+    pub(super) name: Arc<str>,
     pub(super) payload: Payload,
 }

@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, error, warn};
 
+use super::handler::Handler;
 use super::children;
 use super::group::Group;
 use crate::events::event::{AgentEvent, respond};
@@ -80,19 +81,19 @@ pub(super) enum Payload {
 /// Differs from Serf, which waits for every background child that has not redirected its output. We
 /// wait only for the script itself. Later output from such a child is read and discarded.
 pub(super) async fn run(
-    script: &str,
+    handler: &Handler,
     event: &AgentEvent,
-    payload: Payload,
     own_name: &str,
     own_tags: &Tags,
     limit: Option<Duration>,
 ) -> Run {
+    let script = &handler.name;
     let mut command = Command::new("/bin/sh");
     command
         .arg("-c")
-        .arg(script)
+        .arg(&*handler.script)
         .envs(environment(event, own_name, own_tags));
-    let input = standard_input(event, payload);
+    let input = standard_input(event, handler.payload);
     let run = run_command(command, &input, limit);
     tokio::pin!(run);
     let ended = match timeout(SLOW, &mut run).await {

@@ -244,6 +244,10 @@ impl Lane {
         }
     }
 
+    pub(super) fn specs(&self) -> &[HandlerSpec] {
+        &self.specs
+    }
+
     fn send(&self, event: Arc<AgentEvent>, runs: Vec<(usize, Option<Ticket>)>) {
         self.load.of(&event).fetch_add(1, Ordering::Relaxed);
         // A lane closes only when the agent exits.
@@ -255,13 +259,13 @@ impl Lane {
         for spec in self.specs.iter().filter(wants) {
             drop_counters::HANDLER_EVENTS.count();
             if let Some(metrics) = &self.metrics {
-                metrics.handler_dropped(&spec.script);
+                metrics.handler_dropped(&spec.name);
             }
         }
         let mut drops = lock(&self.drops);
         if let Some(count) = drops.count(Instant::now()) {
             let running = lock(&self.load.running).clone();
-            let script = running.unwrap_or_else(|| Arc::clone(&self.specs[0].script));
+            let script = running.unwrap_or_else(|| Arc::clone(&self.specs[0].name));
             let remedy = remedy(&self.specs);
             warn!(
                 target: "agent",
@@ -329,7 +333,7 @@ impl Runner {
         progress: &Progress,
         ticket: Ticket,
     ) -> bool {
-        let script = &handler.script;
+        let script = &handler.name;
         match progress.begin(&ticket).await {
             Turn::Run => {}
             Turn::Repeat => {
@@ -353,16 +357,15 @@ impl Runner {
 
     /// Returns `None` if the script is still running, but no longer blocks the lane.
     async fn run_script(&mut self, handler: &Handler, event: &AgentEvent) -> Option<Run> {
-        let script = &handler.script;
+        let script = &handler.name;
         let own_tags = self.node.tags().await;
         let limit = *self.limit.borrow_and_update();
         *lock(&self.load.running) = Some(Arc::clone(script));
         let start = Instant::now();
         let ended = {
             let run = invoke::run(
-                script,
+                handler,
                 event,
-                handler.payload,
                 self.node.name(),
                 &own_tags,
                 limit,

@@ -197,7 +197,7 @@ async fn stream(State(context): State<Context>, mut caller: Caller, request: Req
     })?;
     if let Some(level) = level {
         caller
-            .call(OpenLog)
+            .call(OpenLog(level))
             .await?
             .monitor(level, Arc::clone(&sink) as _);
     }

@@ -29,6 +29,7 @@ pub(crate) use self::operations::{
     ChangeTags, Join, Leave, ReadMetrics, ReadStats, ReadStatsAfterJoin, ReadTags,
 };
 use super::identity::Roster;
+use crate::handlers::{Detail, HandlerSpec};
 use crate::events::hub::Hub;
 use crate::history::Journal;
 use crate::logging::Log;
@@ -71,7 +72,7 @@ pub(crate) struct Agent {
     /// Distributes the agent's events.
     pub(crate) hub: Arc<Hub>,
     /// The handler scripts by event, for the stats.
-    handlers: Mutex<BTreeMap<String, String>>,
+    handlers: Mutex<Vec<HandlerSpec>>,
     /// `None` in tests.
     pub(crate) metrics: Option<Metrics>,
     /// Persists changed tags, provided that they fit the limit of the protocol version.
@@ -140,7 +141,7 @@ pub(crate) enum Leaving {
 }
 
 impl Agent {
-    pub(crate) fn new(node: Node, log: Log, handlers: BTreeMap<String, String>) -> Self {
+    pub(crate) fn new(node: Node, log: Log, handlers: Vec<HandlerSpec>) -> Self {
         let (reloads, reload_requests) = mpsc::channel(1);
         node.drop_abandoned_writes();
         Self {
@@ -194,7 +195,7 @@ impl Agent {
     }
 
     /// Replaces the handlers listed in the stats.
-    pub(crate) fn list_handlers(&self, handlers: BTreeMap<String, String>) {
+    pub(crate) fn list_handlers(&self, handlers: Vec<HandlerSpec>) {
         *lock(&self.handlers) = handlers;
     }
 
@@ -446,9 +447,9 @@ impl Agent {
 
     /// Returns the five sections of Serf's stats, with every value as a string. (Serf: `agent.go`,
     /// Stats, and `serf.go`, Stats.)
-    pub(crate) async fn stats(&self) -> rpc::Stats {
+    pub(crate) async fn stats(&self, detail: Detail) -> rpc::Stats {
         let node = self.node.stats().await;
-        let handlers = lock(&self.handlers).clone();
+        let handlers = HandlerSpec::list(&lock(&self.handlers), detail);
         let mut serf = section([
             ("members", node.members.to_string()),
             ("failed", node.failed.to_string()),

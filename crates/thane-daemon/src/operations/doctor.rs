@@ -35,6 +35,7 @@ pub(crate) use self::survey::{
 use super::explain::explain;
 use super::{Backend, Context, Operation, View, order};
 use crate::events::event::rpc_member;
+use crate::handlers::Detail;
 
 impl Operation for Diagnose {
     type Output = Stats;
@@ -46,6 +47,9 @@ impl Operation for Diagnose {
         let mut diagnosis = cx.backend.diagnose(AskForKeys::Now).await;
         if !cx.principal.may(Kind::Keyring, "", Level::Read) {
             access::redact_gossip_keys(&mut diagnosis);
+        }
+        if Detail::for_principal(cx.principal, cx.node().name()) == Detail::Names {
+            access::redact_handler_output(&mut diagnosis);
         }
         Ok(diagnosis.into_wire())
     }
@@ -85,10 +89,8 @@ impl Operation for Examine {
 impl Backend {
     /// The result of [`Examine`], for the summary that all viewers of the web UI share.
     pub(crate) async fn examine(&self, ask: AskForKeys) -> Examination {
-        self.evaluate(Box::pin(self.diagnose(ask)).await).await
-    }
-
-    async fn evaluate(&self, diagnosis: Diagnosis) -> Examination {
+        let mut diagnosis = Box::pin(self.diagnose(ask)).await;
+        access::redact_handler_output(&mut diagnosis);
         let node = &self.agent.node;
         let members = self
             .members

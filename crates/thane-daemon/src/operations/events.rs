@@ -9,7 +9,7 @@ use tracing::{debug, warn};
 
 use super::{Agent, Context, Operation, View};
 use crate::events::hub::Hub;
-use crate::logging::Log;
+use crate::logging::{Log, LogLevel};
 
 /// Sends a user event to the cluster.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Operation for OpenEvents {
 
 /// Like [`OpenEvents`], for the agent's log.
 #[derive(Debug)]
-pub(crate) struct OpenLog;
+pub(crate) struct OpenLog(pub(crate) LogLevel);
 
 impl Operation for OpenLog {
     type Output = Log;
@@ -82,6 +82,11 @@ impl Operation for OpenLog {
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Log, Error> {
+        // The debug log has the output of handlers, which can repeat a secret from their commands.
+        if self.0 < LogLevel::Info {
+            let need = Need::write(Kind::Agent, cx.node().name());
+            cx.principal.require(need)?;
+        }
         Ok(cx.agent().log.clone())
     }
 }

@@ -587,7 +587,7 @@ impl Session {
             return Err(Error::conflict(error_text::MONITOR_EXISTS));
         }
         let principal = self.dispatcher.caller.principal()?;
-        let log = self.call(OpenLog).await?;
+        let log = self.call(OpenLog(level)).await?;
         self.watch(seq, principal);
         self.respond(seq, None);
         let sink = Arc::new(MonitorSink::new(

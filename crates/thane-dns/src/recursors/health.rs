@@ -1,8 +1,8 @@
-//! Decides whether an upstream server has stopped responding.
+//! Decides how long to wait for an upstream server before the next one is queried.
 //!
-//! The configured order matters, because only the first server may know the private zones. One slow
-//! lookup must therefore not send others to the next server. A server counts as silent only if it has
-//! responded to nothing at all, and any response ends that.
+//! The configured order matters, because only the first server may know the private zones. No server
+//! is ever skipped. One that has responded to nothing at all counts as silent, which shortens its head
+//! start, and any response ends that.
 
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,21 @@ const IGNORED_MIN: u32 = 64;
 const SILENCE_MIN: Duration = Duration::from_millis(250);
 /// With this many, it is silent regardless of the time. That is half of the places.
 const IGNORED_MAX: u32 = 256;
-/// Minimum time between two probes of a silent server.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait for a server that is not silent. (Consul: `recursor_timeout`.)
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The minimum head start of a silent server that may only have lost a few queries. It is enough for
+/// a server on another continent.
+const HEAD_START: Duration = Duration::from_millis(500);
+/// After this many ignored queries, the server is probably down, and gets only twice the time of its
+/// last response.
+const DOWN_AFTER: u32 = 8;
+/// The limits of that time. The upper one keeps a busy agent from running out of places.
+const BRIEF_MIN: Duration = Duration::from_millis(10);
+const BRIEF_MAX: Duration = Duration::from_millis(250);
+/// The assumed response time of a server that has never responded.
+const USUAL_RESPONSE_TIME: Duration = Duration::from_millis(25);
+/// One query in this time still gets the longer head start, in case the server has become slower.
+const PATIENCE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Health {
@@ -23,7 +36,9 @@ pub(crate) struct Health {
     ignored: u32,
     /// When one of those queries last failed or timed out.
     failed: Option<Instant>,
-    probed: Option<Instant>,
+    /// When a query last got the longer head start.
+    was_patient: Option<Instant>,
+    response_time: Option<Duration>,
 }
 
 impl Health {
@@ -32,8 +47,11 @@ impl Health {
         self.ignored = self.ignored.saturating_add(1);
     }
 
-    pub(super) fn responded(&mut self) {
-        *self = Self::default();
+    pub(super) fn responded(&mut self, after: Duration) {
+        *self = Self {
+            response_time: Some(after),
+            ..Self::default()
+        };
     }
 
     /// Records the failure of a query that was sent at this time.
@@ -61,13 +79,18 @@ impl Health {
         self.failed.is_some_and(|at| now - at < span)
     }
 
-    /// Whether to send a probe now. Only lookups ask, so an idle agent sends none.
-    pub(super) fn take_probe(&mut self, now: Instant) -> bool {
-        let is_due = self.is_silent(now) && self.probed.is_none_or(|at| now - at >= PROBE_INTERVAL);
-        if is_due {
-            self.probed = Some(now);
+    /// Returns the head start for the next query.
+    pub(super) fn take_head_start(&mut self, now: Instant) -> Duration {
+        if !self.is_silent(now) {
+            return QUERY_TIMEOUT;
         }
-        is_due
+        let needed = 2 * self.response_time.unwrap_or(USUAL_RESPONSE_TIME);
+        let is_recent = |at: Instant| now - at < PATIENCE_INTERVAL;
+        if self.ignored >= DOWN_AFTER && self.was_patient.is_some_and(is_recent) {
+            return needed.clamp(BRIEF_MIN, BRIEF_MAX);
+        }
+        self.was_patient = Some(now);
+        needed.clamp(HEAD_START, QUERY_TIMEOUT)
     }
 }
 
@@ -83,7 +106,7 @@ mod tests {
         let mut health = Health::default();
         health.sent(start);
         health.sent(start);
-        health.responded();
+        health.responded(SECOND / 25);
         health.sent(start + SECOND);
         health.query_failed(start, start + 2 * SECOND);
         assert!(!health.is_silent(start + 2 * SECOND));
@@ -91,12 +114,26 @@ mod tests {
         let now = start + 3 * SECOND;
         health.query_failed(start + SECOND, now);
         assert!(health.is_silent(now));
-        assert_eq!(
-            [now, now, now + SECOND].map(|at| health.take_probe(at)),
-            [true, false, true]
-        );
-        health.responded();
-        assert!(!health.is_silent(now) && !health.take_probe(now + 9 * SECOND));
+        health.responded(SECOND / 25);
+        assert_eq!(health.take_head_start(now), QUERY_TIMEOUT);
+    }
+
+    #[test]
+    fn a_head_start_shrinks_but_outlasts_the_last_response() {
+        let now = Instant::now();
+        let mut health = Health::default();
+        health.responded(SECOND / 25);
+        let mut ignore = |now| {
+            let head_start = health.take_head_start(now);
+            health.sent(now);
+            health.query_failed(now, now);
+            head_start
+        };
+        assert_eq!(ignore(now), QUERY_TIMEOUT);
+        (1..DOWN_AFTER).for_each(|_| assert_eq!(ignore(now), HEAD_START));
+        let later = now + PATIENCE_INTERVAL;
+        let brief = 2 * SECOND / 25;
+        assert_eq!([now, later, later].map(ignore), [brief, HEAD_START, brief]);
     }
 
     #[test]

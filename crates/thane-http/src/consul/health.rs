@@ -72,13 +72,17 @@ impl<'a> Criteria<'a> {
         })
     }
 
+    fn entry<'i>(&'i self, index: &'i Index, instance: &'i Instance) -> HealthEntry<'i> {
+        HealthEntry::new(index, instance, self.datacenter, &self.selection.principal)
+    }
+
     pub(super) fn instances<'i>(
         &self,
         index: &'i Index,
         service: &str,
     ) -> Result<Vec<Cow<'i, Instance>>, ApiError> {
         let found = index.list(index.service(service), |instance| {
-            let entry = || HealthEntry::new(index, instance, self.datacenter);
+            let entry = || self.entry(index, instance);
             self.selection.has(instance)
                 && (!self.only_passing || instance.health() == Health::Passing)
                 && reads::fits(self.filter.as_ref(), entry).unwrap_or(false)
@@ -99,7 +103,7 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
         near.sort(&mut found, |it| &it.node);
         let entries = found
             .iter()
-            .map(|it| (digest(it), HealthEntry::new(index, it, criteria.datacenter)));
+            .map(|it| (digest(it), criteria.entry(index, it)));
         Found::list(entries, None)
     };
     read.respond(&api, &[Subject::service(&name)], find).await
@@ -143,9 +147,10 @@ fn with_digests<'a>(
 fn of_node<'a>(
     index: &'a Index,
     node: &'a catalog::Node,
+    reader: &'a Principal,
 ) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
     with_digests(
-        CheckEntry::of_node(index, node),
+        CheckEntry::of_node(index, node, reader),
         &node.checks,
         (index, node),
         None,
@@ -155,10 +160,11 @@ fn of_node<'a>(
 fn of_service<'a>(
     index: &'a Index,
     instance: &'a Instance,
+    reader: &'a Principal,
 ) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
     let Instance { node, service, .. } = instance;
     with_digests(
-        CheckEntry::of_service(index, instance),
+        CheckEntry::of_service(index, instance, reader),
         &service.checks,
         (index, node),
         Some(service),
@@ -179,7 +185,7 @@ async fn checks(State(api): State<Api>, Name(name): Name, mut read: Read) -> Rep
         Found::list(
             found
                 .into_iter()
-                .flat_map(|instance| of_service(index, instance)),
+                .flat_map(|instance| of_service(index, instance, &read.principal)),
             filter.as_ref(),
         )
     };
@@ -197,10 +203,10 @@ async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Reply {
             .into_iter()
             .flat_map(|it| index.on_node(it))
             .filter(|instance| read.principal.sees_instance(instance))
-            .flat_map(|instance| of_service(index, instance));
+            .flat_map(|instance| of_service(index, instance, &read.principal));
         Found::list(
             node.into_iter()
-                .flat_map(|node| of_node(index, node))
+                .flat_map(|node| of_node(index, node, &read.principal))
                 .chain(of_services),
             filter.as_ref(),
         )
@@ -284,7 +290,7 @@ impl StateQuery<'_> {
             .nodes_named(name)
             .filter(|node| self.selection.has_node(node))
         {
-            let own = node.checks.iter().zip(of_node(index, node));
+            let own = node.checks.iter().zip(of_node(index, node, self.principal));
             found.extend(
                 own.filter(|(check, _)| is_wanted(check)).map(|(_, it)| it),
                 filter,
@@ -299,7 +305,7 @@ impl StateQuery<'_> {
                     .service
                     .checks
                     .iter()
-                    .zip(of_service(index, instance));
+                    .zip(of_service(index, instance, self.principal));
                 found.extend(
                     checks
                         .filter(|(check, _)| is_wanted(check))

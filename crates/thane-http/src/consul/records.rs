@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_json::{Map, Value};
+use thane::access::{Kind, Level, Principal};
 use thane::CollectExt;
 use thane::services::external::ExternalNode;
 use thane::services::prepared::Match;
@@ -323,17 +324,19 @@ impl<'a> CheckEntry<'a> {
     pub(crate) fn of_node(
         catalog: &'a Index,
         node: &'a catalog::Node,
+        reader: &'a Principal,
     ) -> impl Iterator<Item = Self> {
         let entry = |check| Self::new(check, &node.name, None, node.created, node.changed);
         node.checks
             .iter()
             .map(entry)
-            .map(|entry| entry.with_definition(catalog, node))
+            .map(|entry| entry.with_definition(catalog, node, reader))
     }
 
     pub(crate) fn of_service(
         catalog: &'a Index,
         instance: &'a Instance,
+        reader: &'a Principal,
     ) -> impl Iterator<Item = Self> {
         let Instance {
             node,
@@ -347,14 +350,25 @@ impl<'a> CheckEntry<'a> {
             .checks
             .iter()
             .map(entry)
-            .map(|entry| entry.with_definition(catalog, node))
+            .map(|entry| entry.with_definition(catalog, node, reader))
     }
 
-    fn with_definition(mut self, catalog: &Index, node: &catalog::Node) -> Self {
+    fn with_definition(mut self, catalog: &Index, node: &catalog::Node, reader: &Principal) -> Self {
         if let Some(definition) = catalog.check_definition(node, self.id) {
             self.definition = serde_json::from_str(definition).unwrap_or_default();
+            if !reader.may(Kind::Node, &node.name, Level::Write) {
+                remove_secrets(&mut self.definition);
+            }
         }
         self
+    }
+}
+
+/// Removes the parts of an external check's definition that can have credentials.
+fn remove_secrets(definition: &mut Map<String, Value>) {
+    definition.retain(|key, _| !["Body", "Header", "ScriptArgs"].contains(&key.as_str()));
+    if let Some(Value::String(url)) = definition.get_mut("HTTP") {
+        *url = thane_services::without_secrets(url);
     }
 }
 
@@ -368,12 +382,12 @@ pub(crate) struct HealthEntry<'a> {
 }
 
 impl<'a> HealthEntry<'a> {
-    pub(crate) fn new(catalog: &'a Index, instance: &'a Instance, datacenter: &'a str) -> Self {
+    pub(crate) fn new(catalog: &'a Index, instance: &'a Instance, datacenter: &'a str, reader: &'a Principal) -> Self {
         Self {
             node: NodeEntry::new(catalog, &instance.node, datacenter),
             service: ServiceEntry::listed(instance),
-            checks: CheckEntry::of_node(catalog, &instance.node)
-                .chain(CheckEntry::of_service(catalog, instance))
+            checks: CheckEntry::of_node(catalog, &instance.node, reader)
+                .chain(CheckEntry::of_service(catalog, instance, reader))
                 .collect(),
         }
     }

@@ -17,7 +17,7 @@ pub(crate) struct Selection {
     /// In lowercase.
     tags: Vec<String>,
     node_meta: Vec<(String, String)>,
-    principal: Principal,
+    pub(crate) principal: Principal,
 }
 
 impl Selection {

@@ -250,8 +250,11 @@ impl Driver {
             }
         }
         let mut addrs: Vec<_> = found.targets.iter().map(|target| target.addr).collect();
-        // The cluster may be behind the names that did not resolve.
-        if !found.unresolved.is_empty() && self.core.is_only_seed(&addrs) {
+        let config = self.core.config();
+        if addr::is_only_own_name(&found.targets, &found.unresolved, &config.name) {
+            addrs.push(config.advertise);
+        } else if !found.unresolved.is_empty() && self.core.is_only_seed(&addrs) {
+            // The cluster may be behind the names that did not resolve.
             addrs.clear();
         }
         self.found = found;

@@ -119,7 +119,9 @@ impl Node {
             .map_err(|_ended| JoinError::Stopped)?;
         let mut addrs: Vec<_> = targets.iter().map(|target| target.addr).collect();
         let mut withheld = 0;
-        if !failed.is_empty() {
+        if addr::is_only_own_name(&targets, &failed, self.name()) {
+            addrs.push(self.advertise_addr());
+        } else if !failed.is_empty() {
             let resolved = addrs.clone();
             // The cluster may be behind the names that did not resolve, so the core must see this
             // attempt fail.

@@ -2,7 +2,7 @@
 
 mod connect;
 mod grpc;
-mod http;
+pub(super) mod http;
 mod http2;
 mod script;
 mod socket;

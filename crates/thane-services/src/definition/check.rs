@@ -350,7 +350,7 @@ impl Draft {
         if kind == "http" && !["http://", "https://"].into_iter().any(is_url) {
             return Err(Error::invalid(format!(
                 "{} is not a URL: write http://HOST:PORT/PATH",
-                shown(&self.http)
+                shown(&crate::without_secrets(&self.http))
             )));
         }
         let address = [&self.tcp, &self.udp, &self.h2ping]

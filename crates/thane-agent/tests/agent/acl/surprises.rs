@@ -33,9 +33,13 @@ fn a_policy_that_restricts_a_token_is_deleted_only_deliberately() {
         "limits",
     ];
     let reason = r#"'app' would no longer be limited by key_prefix "vault/" { policy = "read" }."#;
-    crate::support::commands::refused_on_terminal(&agent.agent, &words, reason);
+    crate::support::commands::refused(&agent.agent, &words, reason);
+    let empty = operator.directory.path().join("empty.hcl");
+    std::fs::write(&empty, "# No rules.\n").unwrap();
+    let emptying = [&words[..2], &["set"], &words[3..], &[empty.to_str().unwrap()]].concat();
+    crate::support::commands::refused(&agent.agent, &emptying, reason);
     agent.check(&token, "PUT kv/vault/a 1 -> 403");
-    agent.as_root("acl policy delete -operator-key=key limits");
+    agent.as_root("acl policy delete -operator-key=key -force limits");
     agent
         .run(&format!("\t{token}\n"), "kv put vault/a 1")
         .unwrap();

@@ -463,6 +463,40 @@ fn a_directory_of_the_first_version_is_still_extended_and_started() {
 }
 
 #[test]
+fn a_reformatted_directory_is_updated_and_an_unusable_one_changes_nothing() {
+    let directory = Directory::new("reformatted");
+    assert_eq!(directory.init(&["-voters=a"]).exit_code, Some(0));
+    let files = directory.files();
+    let aligned = files["a.toml"].replace(" = ", "    =    ") + "# Rack 7\n";
+    fs::write(directory.file("a.toml"), &aligned).unwrap();
+    let key = format!("\u{feff}{}", files["operator.key"]);
+    fs::write(directory.file("operator.key"), key).unwrap();
+    let host = loopback::fresh_host();
+    let _agent = directory.start("a.toml", &host, &[]);
+    let run = |command| directory.as_administrator(command, &format!("{host}:7373"));
+    let tokens = wait_for("the agent", || run("acl list"));
+
+    for (name, text) in [("b.toml", "voters = ["), ("b.json", r#"{"join_token": "x"}"#)] {
+        fs::write(directory.file(name), text).unwrap();
+        for command in ["acl token rotate admin", "voters remove a"] {
+            let refusal = run(command).unwrap_err();
+            assert!(refusal.contains(name), "{refusal}");
+        }
+        fs::remove_file(directory.file(name)).unwrap();
+    }
+    assert_eq!(run("acl list").unwrap().lines().count(), tokens.lines().count());
+    assert_eq!(directory.files()["env"], files["env"]);
+
+    run("acl token rotate admin").unwrap();
+    run("acl list").unwrap();
+    let updated = directory.files();
+    assert_ne!(updated["env"], files["env"]);
+    let (before, after) = updated["a.toml"].split_once("operator_records").unwrap();
+    assert!(aligned.starts_with(before) && after.ends_with("# Rack 7\n"));
+    assert!(!aligned.ends_with(after), "{after}");
+}
+
+#[test]
 fn the_environment_follows_a_copy_of_its_directory() {
     let directory = Directory::new("copy");
     directory.init(&["-voters=a"]);

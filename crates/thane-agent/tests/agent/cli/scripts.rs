@@ -146,20 +146,21 @@ fn what_follows_a_topic_or_a_key_is_data() {
             (&["kv", "put", "k", "--", value], expected(put)),
         ] {
             let answer = ask(&address, line);
+            let is_ambiguous = !line.contains(&"--")
+                && !matches!(value, "-100" | "-x" | "-")
+                && (value != "--key=x" || line[0] == "publish");
+            if is_ambiguous {
+                assert_eq!(answer.exit_code, Some(1), "{line:?}: {answer:?}");
+                assert!(answer.stderr.contains("put -- before it"), "{answer:?}");
+                assert!(taken(&log).is_empty(), "{line:?}");
+                continue;
+            }
             assert_eq!(
                 (answer.exit_code, answer.stdout.as_str()),
                 (Some(0), ""),
                 "{line:?}: {answer:?}"
             );
             assert_eq!(taken(&log), expected, "{line:?}");
-            let is_doubtful = !line.contains(&"--")
-                && !matches!(value, "-100" | "-x" | "-")
-                && (value != "--key=x" || line[0] == "publish");
-            assert_eq!(
-                answer.stderr.contains("is treated as data"),
-                is_doubtful,
-                "{line:?}: {answer:?}"
-            );
         }
     }
 }

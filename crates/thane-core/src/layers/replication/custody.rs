@@ -14,6 +14,8 @@ use crate::util::time::Time;
 
 /// The number of the layer that hands replicas over.
 pub(crate) const HANDOVER_LAYER: u8 = 25;
+/// That layer's only timer, which makes it update its rows.
+pub(crate) const SAVE_TIMER: u64 = 0;
 
 /// Maximum number of receipts. A round of comparisons brings this many, and with several, the
 /// departure of one peer costs no further comparison.

@@ -5,6 +5,9 @@
 //! empty. When a whole cluster starts, every replica is behind, so a replica also counts as caught
 //! up once it has compared with all of them.
 //!
+//! A replica that has never caught up knows nothing, so it keeps loading for as long as it expects a
+//! cluster and reaches none.
+//!
 //! A replica cannot tell whether failed members were switched off or are on the other side of a
 //! partition. If the cluster has voters, the side with a quorum of them is current, however small
 //! it is. Otherwise, the larger side is current.
@@ -21,6 +24,7 @@ use std::time::Duration;
 
 use thane_wire::stream::CALLS_LAYER;
 
+use super::{HANDOVER_LAYER, SAVE_TIMER};
 use crate::api::event::Event;
 use crate::api::freshness::Freshness;
 use crate::api::member::Status;
@@ -198,6 +202,8 @@ pub(crate) struct Judge {
     verdict: Verdict,
     /// This replica has caught up at least once since the process started.
     has_loaded: bool,
+    /// This replica has never caught up, even in an earlier run, although there should be others.
+    is_newcomer: bool,
     /// A comparison with a current replica has completed since the last decision.
     has_matched: bool,
     /// Such a comparison has completed at least once since the process started.
@@ -273,8 +279,9 @@ impl Judge {
                 .waiting_since
                 .is_some_and(|at| now.since(at) >= SILENCE_MAX);
         self.verdict = match (reach, self.verdict) {
-            (Reach::LastWithQuorum, _) => Verdict::Current,
             (Reach::Alone, _) if !self.has_loaded => Verdict::Current,
+            _ if !self.has_loaded && self.is_newcomer => Verdict::Loading,
+            (Reach::LastWithQuorum, _) => Verdict::Current,
             (Reach::Isolated, _) if !self.has_loaded => Verdict::StaleSince(Time::ZERO),
             _ if !self.has_loaded && is_ignored => Verdict::StaleSince(Time::ZERO),
             _ if !self.has_loaded => Verdict::Loading,
@@ -409,7 +416,12 @@ impl Judge {
             // On a slow line, even the first message of a copy can take minutes.
             self.waiting_since = None;
         }
+        self.is_newcomer = is_newcomer(cx);
         self.decide(now, reach, has_caught_up);
+        // Seeds that lead to no other replica show that this one is the whole cluster.
+        if self.has_loaded || reach == Reach::Alone && cx.cx.search.seeds == Attempt::Succeeded {
+            remember_catching_up(cx);
+        }
         self.decided_in = Some(cx.cx.inputs);
         self.log_change(cx, judged, before);
 
@@ -533,6 +545,19 @@ impl Judge {
     }
 }
 
+/// Whether a replica expects a cluster that it has never caught up with.
+fn is_newcomer(cx: &LayerContext<'_>) -> bool {
+    let search = &cx.cx.search;
+    let expects_cluster = [search.seeds, search.rejoin] != [Attempt::NotConfigured; 2];
+    expects_cluster && !search.caught_up.contains(&cx.number)
+}
+
+fn remember_catching_up(cx: &mut LayerContext<'_>) {
+    if cx.cx.search.caught_up.insert(cx.number) {
+        cx.call(HANDOVER_LAYER, |_, cx| cx.set_timer(SAVE_TIMER, Duration::ZERO));
+    }
+}
+
 fn is_searching(cx: &LayerContext<'_>, judged: Judged) -> bool {
     let progress = cx.cx.search_progress();
     let is_placing = progress
@@ -603,6 +628,25 @@ mod tests {
                 assert_eq!(judge.verdict, expected, "{name}, after {second} s");
             }
         }
+    }
+
+    #[test]
+    fn a_newcomer_keeps_loading_until_it_has_caught_up() {
+        let mut judge = Judge {
+            is_newcomer: true,
+            ..Judge::default()
+        };
+        for (second, reach) in [
+            (1, Reach::Isolated),
+            (2, Reach::LastWithQuorum),
+            (3, Reach::Connected),
+            (99, Reach::Connected),
+        ] {
+            judge.decide(at(second), reach, false);
+            assert_eq!(judge.verdict, Verdict::Loading, "{reach:?}");
+        }
+        judge.decide(at(100), Reach::Connected, true);
+        assert_eq!(judge.verdict, Verdict::Current);
     }
 
     #[test]

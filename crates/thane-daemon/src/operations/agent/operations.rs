@@ -8,6 +8,7 @@ use thane::{Error, Freshness, Tags};
 use thane_wire::rpc::{CheckReady, ForceNextLeave, PageAddress, Reload, Reloaded, Stats};
 
 use super::{Agent, stopping};
+use crate::handlers::Detail;
 use crate::metrics::Metrics;
 use crate::operations::{Context, Operation, View};
 use crate::replicas::Replicas;
@@ -156,7 +157,8 @@ impl Operation for ReadStats {
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Stats, Error> {
-        Ok(cx.agent().stats().await)
+        let detail = Detail::for_principal(cx.principal, cx.node().name());
+        Ok(cx.agent().stats(detail).await)
     }
 }
 

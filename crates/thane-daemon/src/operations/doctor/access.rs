@@ -66,3 +66,10 @@ pub(super) fn redact_gossip_keys(diagnosis: &mut Diagnosis) {
         }
     }
 }
+
+/// Removes the output of failed handlers, which can repeat a secret from their commands.
+pub(super) fn redact_handler_output(diagnosis: &mut Diagnosis) {
+    for failure in &mut diagnosis.handler_failed {
+        failure.output.clear();
+    }
+}

@@ -85,13 +85,7 @@ pub(crate) async fn respond_to_examinations(backend: Arc<Backend>) {
 }
 
 async fn findings(backend: &Backend, width: u64) -> MemberFindings {
-    let mut diagnosis = backend.diagnose(AskForKeys::Now).await;
-    // A script's output may contain its host's secrets.
-    diagnosis
-        .handler_failed
-        .iter_mut()
-        .for_each(|failure| failure.output.clear());
-    let examination = backend.evaluate(diagnosis).await;
+    let examination = backend.examine(AskForKeys::Now).await;
     let report = examination.report();
     let is_healthy = report.count(Severity::Error) + report.count(Severity::Warning) == 0;
     MemberFindings {

@@ -17,7 +17,8 @@ use thane::services::Health;
 use tokio::time::Instant;
 
 use self::response::Response;
-use self::url::{Url, redacted};
+use self::url::Url;
+pub use self::url::without_secrets;
 use super::connect::Problem;
 use super::{USER_AGENT, tls};
 
@@ -54,8 +55,8 @@ pub(super) async fn run(
     } else {
         call.method
     };
-    // Every member can read the output, so it must not contain the password.
-    let url = redacted(call.url);
+    // Every member can read the output, so it must not contain credentials or a query.
+    let url = without_secrets(call.url);
     let failed = |url: &str, problem: Problem| {
         problem.map(|reason| format!("{} {url}: {reason}", title_case(method)))
     };
@@ -66,7 +67,7 @@ pub(super) async fn run(
         reason,
         body,
         ..
-    } = response.map_err(|problem| failed(&request.url.to_string(), problem))?;
+    } = response.map_err(|problem| failed(&without_secrets(&request.url.to_string()), problem))?;
     let health = match status {
         200..=299 => Health::Passing,
         429 => Health::Warning,
@@ -195,7 +196,10 @@ impl<'a> Request<'a> {
         let location = location.as_deref().ok_or_else(|| {
             Problem::service(format!("{status} response missing Location header"))
         })?;
-        let unparsable = |reason| format!("failed to parse Location header {location:?}: {reason}");
+        let unparsable = |reason| {
+            let shown = without_secrets(location);
+            format!("failed to parse Location header {shown:?}: {reason}")
+        };
         let next = self
             .url
             .join(location)

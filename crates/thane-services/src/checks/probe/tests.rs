@@ -159,7 +159,7 @@ async fn a_request_follows_its_check_definition() {
     };
     let (health, output) = run(probe).await;
     assert!(
-        health == Health::Passing && !output.contains("secret"),
+        health == Health::Passing && output.contains(&format!("//[127.0.0.1]:{port}/health: 200")),
         "{output}"
     );
     let request = requests.await.unwrap().remove(0);

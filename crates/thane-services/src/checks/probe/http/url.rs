@@ -1,7 +1,6 @@
 //! Parses URLs like Go's `net/url`: characters that are not allowed in a path are escaped rather
 //! than rejected, and the rest of the URL is sent as written.
 
-use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
@@ -187,24 +186,17 @@ pub(super) fn is_absolute(text: &str) -> bool {
     Reference::split(text).scheme.is_some()
 }
 
-/// Replaces the password of a URL with asterisks.
-pub(super) fn redacted(text: &str) -> Cow<'_, str> {
-    if let Some(password) = unescaped_password(text) {
-        return format!("{}***{}", &text[..password.start], &text[password.end..]).into();
-    }
-    match Reference::split(text)
-        .userinfo
-        .and_then(|userinfo| userinfo.split_once(':'))
-    {
-        Some((user, password)) => text
-            .replacen(
-                &format!("//{user}:{password}@"),
-                &format!("//{user}:***@"),
-                1,
-            )
-            .into(),
-        None => text.into(),
-    }
+/// Returns a URL, which may be malformed, without the parts that can be secret: its credentials, its
+/// query and its fragment.
+pub fn without_secrets(text: &str) -> String {
+    let before_query = |text: &str| text.find(['?', '#']).unwrap_or(text.len());
+    let start = text[..before_query(text)].find("//").map_or(0, |at| at + 2);
+    let (scheme, rest) = text.split_at(start);
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let password = unescaped_password(text).filter(|_| start > 0);
+    let at = password.map(|password| password.end - start);
+    let rest = at.or(authority.rfind('@')).map_or(rest, |at| &rest[at + 1..]);
+    format!("{scheme}{}", &rest[..before_query(rest)])
 }
 
 /// Locates a password that contains `/`, `?` or `#`. Such a character ends the authority early, so
@@ -332,13 +324,21 @@ mod tests {
             "tan:ger/ine",
         ] {
             let text = format!("http://me:{password}@a:80/x");
-            assert_eq!(redacted(&text), "http://me:***@a:80/x");
+            assert_eq!(without_secrets(&text), "http://a:80/x");
             assert!(
                 !format!("{:?}", Url::parse(&text).unwrap_err()).contains("tan"),
                 "{text}"
             );
         }
-        assert_eq!(redacted("http://a:80/x@y"), "http://a:80/x@y");
+        for (text, shown) in [
+            ("http://a:80/x@y", "http://a:80/x@y"),
+            ("http://token@a/x?key=1#2", "http://a/x"),
+            ("http://a?next=//me@b", "http://a"),
+            ("me:password@a/x?key=//", "a/x"),
+            ("a:b/c?d=//e:f/@", "a:b/c"),
+        ] {
+            assert_eq!(without_secrets(text), shown);
+        }
     }
 
     #[test]
@@ -368,8 +368,8 @@ mod tests {
         let url = Url::parse(text).unwrap();
         assert_eq!(url.credentials().unwrap(), b"me:p@ss@word");
         assert_eq!(
-            (&*redacted(text), &*url.to_string()),
-            ("http://me:***@a/x@y", "http://a/x@y")
+            (&*without_secrets(text), &*url.to_string()),
+            ("http://a/x@y", "http://a/x@y")
         );
         assert_eq!(url.join("/z").unwrap().credentials(), url.credentials());
         assert_eq!(url.join("http://b/").unwrap().credentials(), None);
