@@ -22,8 +22,6 @@ pub struct Surface {
     pub has_handlers: bool,
     /// Files that contain keys or tokens.
     pub secret_files: Vec<PathBuf>,
-    /// Descriptions of the protective Consul settings that the agent ignores.
-    pub lost_protections: Vec<String>,
     /// The settings that lose to a file from `thane init`.
     pub overrides: Vec<Exposure>,
     pub tls: Option<thane_http::Tls>,
@@ -43,10 +41,9 @@ impl Exposure {
     pub const HANDLERS_OPEN: &str = "handlers-open";
     pub const SECRET_READABLE: &str = "secret-readable";
     pub const HTTP_OPEN: &str = "http-open";
-    pub const CONSUL_IGNORED: &str = "consul-config-ignored";
     pub const OVERRIDDEN: &str = "setting-overridden";
     pub const CERTIFICATE: &str = "certificate-expiring";
-    pub const KINDS: [&str; 8] = [
+    pub const KINDS: [&str; 7] = [
         Self::OVERRIDDEN,
         Self::CERTIFICATE,
         Self::RPC_OPEN,
@@ -54,7 +51,6 @@ impl Exposure {
         Self::HTTP_OPEN,
         Self::HANDLERS_OPEN,
         Self::SECRET_READABLE,
-        Self::CONSUL_IGNORED,
     ];
 
     /// Advice for a Consul agent's configuration in the agent's own configuration directory.
@@ -124,17 +120,11 @@ impl Surface {
                      http_trusted_network."
                 .to_owned(),
         });
-        let consul = self.lost_protections.iter().map(|what| Exposure {
-            kind: Exposure::CONSUL_IGNORED,
-            what: what.clone(),
-            remedy: Exposure::CONSUL_REMEDY.to_owned(),
-        });
         let open = rpc
             .into_iter()
             .chain(http)
             .chain(handlers)
-            .chain(files)
-            .chain(consul);
+            .chain(files);
         open.chain(self.overrides.clone())
             .chain(self.tls.as_ref().and_then(Exposure::of_certificate))
             .collect()

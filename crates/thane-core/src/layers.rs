@@ -11,6 +11,8 @@ pub mod handover;
 pub mod kv;
 pub(crate) mod link;
 pub mod operator;
+#[doc(hidden)]
+pub mod presence;
 pub(crate) mod replication;
 pub mod services;
 pub mod stop;

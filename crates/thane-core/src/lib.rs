@@ -144,7 +144,7 @@ pub use gossip::nonces::{Entropy, KeyUse};
 pub use input::{Answer, ExtendedInput, Input};
 #[cfg(feature = "layers")]
 pub use layers::{
-    calls, cells, consistent, failures, handover, kv, operator, services, stop, topics,
+    calls, cells, consistent, failures, handover, kv, operator, presence, services, stop, topics,
 };
 pub use membership::capabilities::Capabilities;
 #[doc(hidden)]

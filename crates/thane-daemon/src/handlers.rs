@@ -185,6 +185,12 @@ impl HandlerSpec {
         listing
     }
 
+    /// Whether the handler runs for keys or topics.
+    pub(crate) fn needs_replica(&self) -> bool {
+        let mut filters = self.filters.iter();
+        filters.any(|filter| filter.keys().or(filter.topic()).is_some())
+    }
+
     /// Whether the handler runs in the shared lane.
     fn shares_lane(&self) -> bool {
         !self.own_lane && self.filters.iter().any(EventFilter::wants_members)

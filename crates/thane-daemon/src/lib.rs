@@ -31,6 +31,7 @@ pub mod mdns;
 mod metrics;
 pub mod operations;
 pub mod page;
+mod plain;
 mod replicas;
 mod rpc_server;
 pub mod systemd;

@@ -28,6 +28,14 @@ impl Machine {
         }
     }
 
+    pub(crate) fn is_simulated(&self) -> bool {
+        #[cfg(feature = "testing")]
+        if self.simulated.is_some() {
+            return true;
+        }
+        false
+    }
+
     /// Puts the node on this machine.
     pub(crate) fn host(&self, builder: Builder) -> Builder {
         #[cfg(feature = "testing")]

@@ -548,6 +548,9 @@ impl Builder {
         self.skips_earlier_events |= !seeds.is_empty() && self.join_timeout.is_none();
         let mut config = self.config(name, advertise, networks, sockets.addr.port())?;
         config.persist_keyring |= keyring.is_some();
+        if !host.is_simulated() {
+            self.built_in.ensure_protected(&config, sockets.addr)?;
+        }
         // Validate first, so that a failed start does not rename an earlier recording.
         config.validate().map_err(StartError::Config)?;
         if let Some(path) = &record {

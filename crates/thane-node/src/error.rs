@@ -34,6 +34,16 @@ pub enum StartError {
         #[source]
         error: io::Error,
     },
+    /// The node would replicate data that any host can read.
+    #[error(
+        "the store, topics, services and locks need protection, because any host that reaches \
+         {addr} could join and read them; set a gossip key or require identities, or call \
+         Builder::insecure if you trust every host on the network"
+    )]
+    Unprotected {
+        /// The address at which other hosts reach the node.
+        addr: SocketAddr,
+    },
     /// The requested network interface cannot be used.
     #[error("{problem}")]
     Interface {

@@ -483,6 +483,9 @@ impl Kv {
         edits: Vec<Edit>,
     ) -> Result<(u64, Vec<i64>), WriteError> {
         let _running = self.node.admit_write()?;
+        if !matches!(self.which, Which::System) {
+            self.node.ensure_accepts_replicated_writes()?;
+        }
         if self.view().is_ahead() || self.store().pacing.try_lock().is_err() {
             // Boxed, so that the future of every write stays small.
             Box::pin(self.node.within(PACE_MAX, self.wait_for_peers())).await;

@@ -78,6 +78,9 @@ mod node;
 #[doc(hidden)]
 pub mod notice_limit;
 mod recorded_node;
+#[cfg(feature = "layers")]
+#[doc(hidden)]
+pub mod presence;
 mod recorder;
 mod resolve;
 mod secure;

@@ -214,6 +214,9 @@ impl Node {
             .into_iter()
             .map(|(name, value)| (name.into(), value.into()))
             .collect_map();
+        if settings.get("order").is_none_or(|order| order != "total") {
+            self.ensure_accepts_replicated_writes()?;
+        }
         self.change_topics(TopicCommand::Create {
             name: name.to_owned(),
             settings,
@@ -246,11 +249,22 @@ impl Node {
     /// See [`Node::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), CommandError> {
         let _running = self.admit_write()?;
+        self.ensure_may_change(name).await?;
         self.change_topics(TopicCommand::Delete {
             name: name.to_owned(),
         })
         .await
         .map(drop)
+    }
+
+    /// The voters keep a totally ordered topic, whether or not this node accepts other writes.
+    async fn ensure_may_change(&self, topic: &str) -> Result<(), CommandError> {
+        let Err(refusal) = self.ensure_accepts_replicated_writes() else {
+            return Ok(());
+        };
+        let is_ordered = |it: &Summary| it.name == topic && it.is_totally_ordered();
+        let topics = Box::pin(self.topics()).await?;
+        topics.iter().any(is_ordered).ok_or(refusal)
     }
 
     /// All topics, sorted by name.
@@ -539,6 +553,7 @@ impl Topic {
         {
             return self.commit_unless_ordered(outcome?).await;
         }
+        self.node.ensure_may_change(&self.name).await?;
         if let Some(ticket) = &self.ticket {
             // A topic without a total order can be busy for long, and must not delay the voters.
             ticket.give_up();
@@ -573,6 +588,7 @@ impl Topic {
     /// See [`Topic::publish`].
     pub async fn try_publish(&self, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
         let _running = self.node.admit_write()?;
+        self.node.ensure_may_change(&self.name).await?;
         self.send(self.publish_command(payloads))
             .await?
             .ok_or_else(|| is_ordered(&self.node))

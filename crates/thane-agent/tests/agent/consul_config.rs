@@ -203,7 +203,7 @@ fn nothing_is_overwritten_and_nothing_is_written_after_an_error() {
 }
 
 #[test]
-fn an_ignored_consul_key_is_reported_everywhere_until_thane_has_a_key() {
+fn a_consul_key_keeps_the_agent_from_starting_until_thane_has_a_key() {
     let folders = Folders::new();
     let directory = folders.of("");
     write(&folders.of("consul.hcl"), &format!("\nencrypt = \"{KEY}\""));
@@ -214,13 +214,8 @@ fn an_ignored_consul_key_is_reported_everywhere_until_thane_has_a_key() {
         !is_valid && findings.contains(what) && findings.contains("thane migrate consul-config"),
         "{findings}"
     );
-    let agent = Agent::start(&[&format!("-config-dir={directory}")]);
-    agent.wait_for(what);
-    assert!(
-        try_command(&agent, &["doctor", "-format=json"])
-            .1
-            .contains("consul-config-ignored")
-    );
+    let (has_started, refusal) = thane(&["agent", &format!("-config-dir={directory}")]);
+    assert!(!has_started && refusal.contains(what), "{refusal}");
     write(&folders.of("key.toml"), &format!("encrypt_key = \"{KEY}\""));
     assert!(thane(&["validate", &directory]).0);
 }

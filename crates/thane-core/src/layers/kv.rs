@@ -31,7 +31,7 @@ mod execute;
 #[cfg(test)]
 mod golden;
 mod handover;
-mod hash_tree;
+pub(crate) mod hash_tree;
 mod identity;
 pub(crate) mod key_table;
 pub mod limits;
@@ -56,6 +56,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use thane_wire::Error;
 
+pub(crate) use self::persistence::is_write_row;
 use self::backup::BackupCommand;
 use self::command::KvCommand;
 use self::contents::Contents;

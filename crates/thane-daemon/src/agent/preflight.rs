@@ -21,10 +21,13 @@ use crate::systemd;
 /// Returns the reasons why a start would fail. `running` is the process whose ports would be free by
 /// then.
 pub(super) async fn check(settings: &Settings, running: u32) -> Vec<String> {
-    let gossip = match settings.place().await {
-        Ok(place) => place.bind,
+    let (gossip, safeguards) = match settings.place().await {
+        Ok(place) => (place.bind, settings.safeguards(place.ips())),
         Err(error) => return vec![error.to_string()],
     };
+    if let Err(error) = settings.ensure_features_are_on(safeguards) {
+        return vec![error.to_string()];
+    }
     let settings = settings.clone();
     let probing = spawn_blocking(move || {
         let mut errors = validation::start_errors(&settings);

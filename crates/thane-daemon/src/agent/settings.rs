@@ -5,7 +5,7 @@
 //! startup, to resolve addresses and decode keys.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use thane::{
     CollectExt, Detector, NAME_BYTES_MAX, NETWORKS_MAX, Network, Profile, Tags,
     USER_EVENT_BYTES_MAX,
 };
+use thane_api::exposure::Exposure;
 use thane_services::definition::Specs;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::{host, hostport, unix_socket};
@@ -30,6 +31,7 @@ use super::own_files::OwnFiles;
 use super::seeds::{Seeds, bracketed};
 use super::serving::ServingSettings;
 use super::tags_file::TagsFile;
+use crate::plain::Safeguards;
 use crate::base64_key;
 use crate::handlers::HandlerSpec;
 use crate::machine::Machine;
@@ -162,6 +164,14 @@ pub(super) struct Place {
     pub(super) profile: Profile,
     /// A warning to log once logging is set up.
     pub(super) warning: Option<String>,
+}
+
+impl Place {
+    /// The addresses at which other members reach the agent.
+    pub(super) fn ips(&self) -> impl Iterator<Item = IpAddr> {
+        let addrs = [self.bind].into_iter().chain(self.advertise);
+        addrs.map(|addr| addr.ip())
+    }
 }
 
 /// The flags of `thane agent`.
@@ -426,6 +436,54 @@ impl Settings {
             services, checks, ..
         } = &self.definitions;
         self.serving.is_on() || !services.is_empty() || !checks.is_empty()
+    }
+
+    /// The safeguards for an agent that listens on, and advertises, these addresses.
+    pub(super) fn safeguards(&self, addrs: impl IntoIterator<Item = IpAddr>) -> Safeguards {
+        let is_reachable = addrs.into_iter().any(|ip| !ip.to_canonical().is_loopback());
+        let has_key = self.encrypt_key.is_some() || self.keyring_file.is_some();
+        let is_protected = has_key || self.config.text(keys::IDENTITY) == Some("required");
+        Safeguards {
+            is_plain: is_reachable && !is_protected && !self.config.bool(keys::INSECURE),
+            is_read_only: self.data_dir.is_none() && !self.config.bool(keys::EPHEMERAL),
+        }
+    }
+
+    /// Names a setting that needs the store, topics, services or Raft.
+    pub(super) fn replicated_feature(&self) -> Option<&'static str> {
+        let has = |key| self.config.text(key).is_some();
+        let features = [
+            ("voters", !self.order.0.is_empty()),
+            ("a cell", self.has_cell()),
+            ("operator keys", !self.operator_keys.is_empty()),
+            ("services, HTTP or DNS", self.has_services()),
+            ("keys", has(keys::KV) || has(keys::HTTP_KV)),
+            ("keep_prefixes", self.keep_prefixes.is_some()),
+            ("topic_memory", self.topic_memory.is_some()),
+            (
+                "a handler for keys or topics",
+                self.handlers.iter().any(HandlerSpec::needs_replica),
+            ),
+        ];
+        let mut used = features.into_iter().filter(|(_, is_used)| *is_used);
+        used.next().map(|(name, _)| name)
+    }
+
+    /// Fails if the agent would be plain, although its settings need more.
+    pub(super) fn ensure_features_are_on(&self, safeguards: Safeguards) -> anyhow::Result<()> {
+        match self.replicated_feature().filter(|_| safeguards.is_plain) {
+            Some(feature) => bail!("{}", safeguards.explain(feature)),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if a file has one of Consul's security settings, which would protect nothing here.
+    pub(super) fn ensure_no_protection_is_lost(&self) -> anyhow::Result<()> {
+        let lost = self.config.lost_protections();
+        if lost.is_empty() {
+            return Ok(());
+        }
+        bail!("Error: {}. {}", lost.join("; "), Exposure::CONSUL_REMEDY)
     }
 
     /// The files that contain keys or tokens.

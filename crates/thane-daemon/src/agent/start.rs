@@ -1,28 +1,32 @@
 //! Starts an agent from its settings, in the same order as Serf.
 
+use std::path::Path;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use thane::presence;
 use thane::blocking::spawn_blocking;
 use thane::files::Claim;
 use thane::task::boxed;
 use thane::{Events, Key, Node, StartError, Tags};
 use thane_order::Order;
-use thane_storage::DataDir;
+use thane_storage::{DataDir, VOTER_FILE};
 use thane_term::output::agent_title;
 use thane_term::{host, hostport};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
+use super::config::keys;
 use super::access::{AccessControl, issue_host_token};
 use super::banner::{self, Row};
 use super::file_limit::FileLimit;
 use super::serving::Serving;
 use super::settings::{Place, Settings};
 use super::{address, dev, keyring_file};
+use crate::plain::Safeguards;
 use crate::events::deliver_events;
 use crate::events::hub::Timing;
 use crate::handlers::Handling;
@@ -84,6 +88,10 @@ pub(super) async fn start(
     let title = agent_title();
     console.output(&format!("Starting {title}..."));
     let files = FileLimit::raise();
+    let mut safeguards = settings.safeguards(place.ips());
+    safeguards.is_plain &= !place.machine.is_simulated();
+    let failed = |reason| anyhow!("Failed to start the {title}: {reason}");
+    settings.ensure_features_are_on(safeguards).map_err(failed)?;
     let protocol = checked_protocol(settings.protocol);
     let (tags, tags_claim) =
         set_up(settings).map_err(|reason| anyhow!("Failed to setup the {title}: {reason}"))?;
@@ -96,8 +104,9 @@ pub(super) async fn start(
         None
     };
     info!(target: "agent", "{title} starting");
-    let failed = |reason| anyhow!("Failed to start the {title}: {reason}");
-    let (node, events) = start_node(settings, place, tags).await.map_err(failed)?;
+    let started = start_node(settings, place, tags, safeguards).await;
+    let (node, events) = started.map_err(failed)?;
+    safeguards.apply(&node);
     node.allow_callers(files.for_members(0)).await;
     if let Some(prefixes) = &settings.keep_prefixes {
         node.keep_consistent_prefixes(prefixes);
@@ -107,7 +116,7 @@ pub(super) async fn start(
         AccessControl::start(&settings.access, token, &node).await,
     )
     .await?;
-    let order = start_order(settings, &node).map_err(failed);
+    let order = start_order(settings, &node, safeguards).map_err(failed);
     let order = or_shut_down(&node, order).await?;
     metrics.report_access(&access.authorizer);
     let mut agent = Agent::new(node, log.clone(), settings.handlers.clone());
@@ -116,6 +125,7 @@ pub(super) async fn start(
         .tags_file
         .clone()
         .map(|file| PersistTags::new(move |tags| file.save(tags)));
+    agent.safeguards = safeguards;
     agent.key_space = settings.serving.key_space;
     agent.metrics = Some(metrics.clone());
     agent.authorizer = access.authorizer.clone();
@@ -206,9 +216,9 @@ async fn or_shut_down<T>(node: &Node, result: anyhow::Result<T>) -> anyhow::Resu
 }
 
 /// Starts the total order layer, if this agent is a voter or can become one.
-fn start_order(settings: &Settings, node: &Node) -> anyhow::Result<Option<Order>> {
+fn start_order(settings: &Settings, node: &Node, safeguards: Safeguards) -> anyhow::Result<Option<Order>> {
     let (voters, groups): &(Vec<String>, u32) = &settings.order;
-    if settings.tuning.disable_topics {
+    if settings.tuning.disable_topics || safeguards.is_plain {
         return if voters.is_empty() {
             Ok(None)
         } else {
@@ -324,6 +334,7 @@ async fn start_node(
     settings: &Settings,
     place: &Place,
     tags: Tags,
+    safeguards: Safeguards,
 ) -> anyhow::Result<(Node, Events)> {
     let protocol = checked_protocol(settings.protocol)?;
     check_tags(protocol.unwrap_or(PROTOCOL_MAX), &tags, &[]).map_err(|reason| {
@@ -339,6 +350,7 @@ async fn start_node(
     // A dedicated thread keeps gossip running however busy clients and scripts keep the agent.
     let mut builder = Node::builder()
         .own_thread()
+        .insecure(settings.config.bool(keys::INSECURE))
         .typed_errors(true)
         .rejoin_after_leave(settings.rejoin_after_leave)
         .tags(tags)
@@ -374,7 +386,7 @@ async fn start_node(
         let snapshot = folder.join(SNAPSHOT_IN_DATA_DIR);
         // Open the directory on a blocking thread, because it may need a repair after a power
         // failure.
-        let opened = spawn_blocking(move || DataDir::open(folder)).await?;
+        let opened = spawn_blocking(move || open_data_dir(&folder, safeguards)).await?;
         builder = builder.storage(opened?).fallback_snapshot_path(&snapshot);
         if settings.snapshot_path.is_none() {
             super::renamed::forget_members(&snapshot, &super::validation::node_name(settings));
@@ -448,9 +460,23 @@ async fn start_node(
         config.broadcast_timeout = broadcast_timeout;
         thane::failures::enable(config);
         tuning.apply(config);
+        config.topics &= !safeguards.is_plain;
+        config.kv &= !safeguards.is_plain;
     });
     let started = place.machine.host(builder).start_with_events().await;
     started.map_err(|failure| anyhow!("Error creating Serf: {}", describe(&failure)))
+}
+
+/// Fails if a plain agent would stop replicating the directory's data.
+fn open_data_dir(path: &Path, safeguards: Safeguards) -> anyhow::Result<DataDir> {
+    let mut directory = DataDir::open(path)?;
+    if safeguards.is_plain
+        && (path.join(VOTER_FILE).exists()
+            || presence::has_data(&mut directory).map_err(anyhow::Error::msg)?)
+    {
+        bail!(safeguards.explain(&format!("the data in {}", path.display())));
+    }
+    Ok(directory)
 }
 
 /// Explains why the node failed to start, using Serf's message where there is one and naming the

@@ -74,14 +74,7 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
     for warning in &settings.warnings {
         console.report(LogLevel::Warn, warning);
     }
-    // Only warn about ignored Consul security settings. Earlier releases accept files that contain
-    // them, so rejecting such a file could stop a whole cluster during an upgrade.
-    for lost in settings.config.lost_protections() {
-        console.report(
-            LogLevel::Warn,
-            &format!("WARNING: {lost}. {}", Exposure::CONSUL_REMEDY),
-        );
-    }
+    settings.ensure_no_protection_is_lost()?;
     if systemd::is_supervising() {
         systemd::forget_termination();
         for directory in settings
@@ -466,6 +459,7 @@ impl<'a> Supervisor<'a> {
                 .report(LogLevel::Err, "Failed to reload configs");
         };
         let new = read_again(self.flags).await.inspect_err(report)?;
+        new.ensure_no_protection_is_lost().inspect_err(report)?;
         if let Some(reason) =
             operator_keys::reason_to_refuse(&self.running.agent.node, &new.operator_keys).await
         {
@@ -523,8 +517,6 @@ impl<'a> Supervisor<'a> {
         self.latest = new;
         self.warn_of_exposure().await;
         certificate.inspect_err(|reason| error!(target: "agent", "{reason}"))?;
-        let lost = self.latest.config.lost_protections().into_iter();
-        warnings.extend(lost.map(|lost| format!("Warning: {lost}. {}", Exposure::CONSUL_REMEDY)));
         Ok(Reloaded {
             errors,
             warnings,
@@ -603,7 +595,6 @@ impl<'a> Supervisor<'a> {
                 .then(|| agent.node.local_addr()),
             has_handlers: !self.latest.handlers.is_empty(),
             secret_files: self.latest.secret_files(),
-            lost_protections: self.latest.config.lost_protections(),
         });
         for Exposure { kind, what, remedy } in agent.exposures().await {
             // Plaintext is the normal way to use Serf's RPC remotely, so only `doctor` mentions

@@ -137,6 +137,10 @@ fn examine(settings: anyhow::Result<Settings>, scope: Scope) -> Findings {
     if scope == Scope::Whole {
         errors.extend(start_errors(&settings));
         errors.extend(lost.map(|lost| format!("Error: {lost}")));
+        // Only a warning, because the agent may get -insecure or -encrypt as a flag.
+        let safeguards = settings.safeguards(gossip_listener(&settings).map(|addr| addr.ip()));
+        let refusal = message(settings.ensure_features_are_on(safeguards));
+        warnings.extend(refusal.map(|it| format!("Warning: without further flags, the agent {it}")));
         settings
             .identity
             .check_signer(&settings.operator_keys, &mut warnings, &mut errors);

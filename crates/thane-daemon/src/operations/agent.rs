@@ -29,6 +29,7 @@ pub(crate) use self::operations::{
     ChangeTags, Join, Leave, ReadMetrics, ReadStats, ReadStatsAfterJoin, ReadTags,
 };
 use super::identity::Roster;
+use crate::plain::Safeguards;
 use crate::handlers::{Detail, HandlerSpec};
 use crate::events::hub::Hub;
 use crate::history::Journal;
@@ -73,6 +74,7 @@ pub(crate) struct Agent {
     pub(crate) hub: Arc<Hub>,
     /// The handler scripts by event, for the stats.
     handlers: Mutex<Vec<HandlerSpec>>,
+    pub(crate) safeguards: Safeguards,
     /// `None` in tests.
     pub(crate) metrics: Option<Metrics>,
     /// Persists changed tags, provided that they fit the limit of the protocol version.
@@ -152,6 +154,7 @@ impl Agent {
             authorizer: Authorizer::default(),
             hub: Arc::default(),
             handlers: Mutex::new(handlers),
+            safeguards: Safeguards::default(),
             metrics: None,
             persist_tags: None,
             protocol: PROTOCOL_MAX,

@@ -103,6 +103,16 @@ pub(crate) enum View {
     Cells,
 }
 
+impl View {
+    /// Whether the view belongs to the store, topics, services or Raft.
+    const fn is_replicated(self) -> bool {
+        !matches!(
+            self,
+            Self::Cluster | Self::OperatorRecords | Self::Identities | Self::Cells
+        )
+    }
+}
+
 /// How current a read has to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Consistency {
@@ -253,6 +263,10 @@ impl Caller {
         let principal = self.principal()?;
         principal.require_all(needs)?;
         Ok(Self::new(&self.backend, principal.for_steps()))
+    }
+
+    pub(super) fn agent(&self) -> &Agent {
+        &self.backend.agent
     }
 
     /// Returns the caller's current principal.
@@ -416,6 +430,9 @@ impl Backend {
     pub(super) async fn require(&self, view: View, consistency: Consistency) -> Result<(), Error> {
         let node = &self.agent.node;
         let has_cell = node.cells().own().is_some();
+        if view.is_replicated() {
+            self.agent.safeguards.ensure_replicates()?;
+        }
         let reason = match view {
             View::Topics if !self.layers().await?.has_topics => {
                 "topics are disabled on this agent: it runs with disable_topics"

@@ -6,6 +6,7 @@ mod restore;
 mod topic_budget;
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use thane_core::cells::Cell;
@@ -34,6 +35,7 @@ pub(super) struct BuiltIn {
     cell: Option<String>,
     fleet: String,
     cell_gateway: bool,
+    is_insecure: bool,
     voters: Option<Vec<String>>,
     operator_keys: Vec<OperatorPublicKey>,
     identity: identity::Settings,
@@ -150,6 +152,15 @@ impl Builder {
         self
     }
 
+    /// Lets the node run the store, topics, services and locks without a [gossip key](Builder::key)
+    /// or required [identities](Builder::identity). **Any host that reaches the node can then join,
+    /// and read and change all data.** A node on loopback or on the test network needs neither.
+    /// Default: disabled, so that such a node fails to start.
+    pub fn insecure(mut self, on: bool) -> Self {
+        self.built_in.is_insecure = on;
+        self
+    }
+
     /// Sets where the node persists its topics and their messages, its key-value store and its
     /// signing key across restarts. The `thane-storage` crate provides a directory-backed
     /// implementation. Default: in memory, so members that verify signing keys see each restart as
@@ -180,6 +191,25 @@ impl BuiltIn {
             .map_err(|wrong| StartError::Config(vec![wrong]))?;
         thane_core::handover::enable(config, self.storage.is_some());
         Ok(())
+    }
+
+    /// Fails if any host could join the node, and read what it replicates.
+    pub(super) fn ensure_protected(
+        &self,
+        config: &Config,
+        bound: SocketAddr,
+    ) -> Result<(), StartError> {
+        let has_data = config.kv || config.topics || config.services || config.cell.is_some();
+        let replicates = has_data || !self.operator_keys.is_empty();
+        let requires_key = !config.keyring.is_empty() && config.verify_incoming;
+        let is_protected = requires_key || self.identity.mode == Mode::Required;
+        let is_reachable = |addr: &SocketAddr| !addr.ip().to_canonical().is_loopback();
+        match [bound, config.advertise].into_iter().find(is_reachable) {
+            Some(addr) if replicates && !is_protected && !self.is_insecure => {
+                Err(StartError::Unprotected { addr })
+            }
+            _ => Ok(()),
+        }
     }
 
     fn assign_cell(&self, member: &str) -> Result<Option<Cell>, ConfigError> {

@@ -6,6 +6,7 @@
     reason = "the signatures are those of `built_in.rs`"
 )]
 
+use std::net::SocketAddr;
 use thane_core::{Config, ExtendedInput, Seed, Time};
 
 use super::Builder;
@@ -23,6 +24,10 @@ pub(super) struct BuiltIn;
 impl BuiltIn {
     pub(super) fn uses_disk(&self) -> bool {
         false
+    }
+
+    pub(super) fn ensure_protected(&self, _: &Config, _: SocketAddr) -> Result<(), StartError> {
+        Ok(())
     }
 
     pub(super) fn configure(&self, _: &mut Config) -> Result<(), StartError> {

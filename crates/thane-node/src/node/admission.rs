@@ -37,6 +37,22 @@ impl Node {
         ))))
     }
 
+    /// Makes later writes to the stores, and to topics without a total order, fail with this error.
+    #[doc(hidden)]
+    pub fn refuse_replicated_writes(&self, refusal: Error) {
+        self.inner.admission.write_refusal.get_or_init(|| refusal);
+    }
+
+    /// Checks that such writes are accepted.
+    ///
+    /// # Errors
+    /// The error that was passed to [`Node::refuse_replicated_writes`].
+    #[doc(hidden)]
+    pub fn ensure_accepts_replicated_writes(&self) -> Result<(), CommandError> {
+        let refusal = self.inner.admission.write_refusal.get().cloned();
+        refusal.map_or(Ok(()), |refusal| Err(CommandError::Typed(refusal)))
+    }
+
     pub(crate) fn stop_gate(&self) -> &StopGate {
         self.inner.stop_gate()
     }

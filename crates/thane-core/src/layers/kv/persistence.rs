@@ -66,6 +66,11 @@ mod row {
     pub(super) const WRITE: u8 = b'w';
 }
 
+/// Whether a row has a key's value.
+pub(crate) fn is_write_row(key: &[u8]) -> bool {
+    matches!(key.first(), Some(&(row::WRITE | row::COUNTER_BLOCK)))
+}
+
 /// The version vector and the branches are written after all writes that they cover,
 /// so a replica that crashed never mistakes an
 /// unpersisted write for a deleted write.

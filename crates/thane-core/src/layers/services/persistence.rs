@@ -35,6 +35,11 @@ wire! {
     struct Row { dot, record, private }
 }
 
+/// Whether a row has a service or a check.
+pub(crate) fn is_registration_row(key: &[u8]) -> bool {
+    key.first() == Some(&RECORD)
+}
+
 /// Removes the records that this member holds for machines without an agent. Records about the
 /// member itself stay; their names start with a zero byte.
 pub(crate) fn remove_external_records() -> Changes {

@@ -222,6 +222,13 @@ pub struct Summary {
     pub differs: u64,
 }
 
+impl Summary {
+    /// Whether the voters order the topic's messages.
+    pub fn is_totally_ordered(&self) -> bool {
+        self.settings.get("order").is_some_and(|it| it == "total")
+    }
+}
+
 /// The result of a [`TopicCommand`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopicAnswer {

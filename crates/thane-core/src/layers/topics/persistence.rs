@@ -50,6 +50,11 @@ pub(super) mod row {
     pub(in crate::layers::topics) const CLOCK: u8 = b't';
 }
 
+/// Whether a row has the definition of a topic, or the record of its deletion.
+pub(crate) fn is_definition_row(key: &[u8]) -> bool {
+    matches!(key.first(), Some(&(row::DEFINITION | row::DRAFT)))
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
     /// The generations, and this member's key pair and log ID.

@@ -385,6 +385,12 @@ keys! {
          machine's memory, or of the container's limit.";
     DISABLE_KV: Bool = "disable_kv", flag(Storage, "disable-kv") =>
         "Do not replicate the key-value store.";
+    EPHEMERAL: Bool = "ephemeral", flag(Storage, "ephemeral") =>
+        "Accept writes to the store and to topics without a data directory. They are lost if all \
+         agents restart.";
+    INSECURE: Bool = "insecure", flag(Encryption, "insecure") =>
+        "Offer the store, topics, services and locks without a gossip key or identities. Any host \
+         that reaches the gossip port can then read and change them.";
     VALIDATE_NODE_NAMES: Bool = "validate_node_names" =>
         "Reject a node name that is not a valid hostname.";
     USER_EVENT_SIZE_LIMIT: Int = "user_event_size_limit" =>

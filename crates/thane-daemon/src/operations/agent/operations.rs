@@ -24,6 +24,8 @@ impl Operation for CheckReady {
 
     async fn run(self, cx: Context<'_>) -> Result<bool, Error> {
         let node = cx.node();
+        let safeguards = cx.agent().safeguards;
+        Box::pin(safeguards.ensure_upgrade_is_complete(node)).await?;
         Ok(!node.is_stopping()
             && node.ensure_admitted().is_ok()
             && Replicas::read(node)

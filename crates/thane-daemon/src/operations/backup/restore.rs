@@ -292,6 +292,9 @@ impl Caller {
             None => return Err(unsupported("shared keys", "this agent has no cell")),
         };
         let rolls_back = !only.is_empty() || self.call(OpenNode).await?.cells().list().len() <= 1;
+        if !keys.is_empty() {
+            self.agent().node.ensure_accepts_replicated_writes()?;
+        }
         let kv = if rolls_back { connected(kv)? } else { kv };
         Ok(Some(SharedSection {
             section: Section { kv, keys, history },
@@ -320,6 +323,7 @@ impl Caller {
                 }
                 None if keys.is_empty() => {}
                 None => {
+                    self.agent().safeguards.ensure_replicates()?;
                     return Err(unsupported(
                         "keys of the store",
                         "this agent runs with disable_kv",
@@ -420,9 +424,14 @@ impl Caller {
                 plan.topics = Some((node, saved));
             }
             (Some(saved), None) if !saved.is_empty() => {
+                self.agent().safeguards.ensure_replicates()?;
                 return Err(unsupported("topics", "this agent runs with disable_topics"));
             }
             _ => {}
+        }
+        let changes = |it: &Section| !it.keys.is_empty() || it.kv.list("").next().is_some();
+        if plan.store.as_ref().is_some_and(changes) {
+            self.agent().node.ensure_accepts_replicated_writes()?;
         }
         Ok(plan)
     }

@@ -135,6 +135,7 @@ impl Caller {
             && backup.catalog.is_none()
             && access.is_none()
         {
+            self.agent().safeguards.ensure_replicates()?;
             return Err(Error::disabled(
                 "this agent has no data to back up: it runs with disable_kv and disable_topics",
             ));

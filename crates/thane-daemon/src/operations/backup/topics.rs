@@ -121,6 +121,9 @@ fn settings(topic: &TopicHistory) -> Result<Settings, Error> {
 /// Fails if this cluster does not support one of the topics, or this agent cannot restore it.
 pub(super) async fn check(node: &Node, topics: &[TopicHistory]) -> Result<(), Error> {
     for topic in topics {
+        if settings(topic)?.order != Order::Total {
+            node.ensure_accepts_replicated_writes()?;
+        }
         if settings(topic)?.order == Order::Total
             && !topic.messages.is_empty()
             && !has_voters(node).await?
