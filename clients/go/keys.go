@@ -28,8 +28,14 @@ type Entry struct {
 type WriteOption func(url.Values)
 
 // IfVersion makes a write fail with [ErrConflict] if the key has a different version. The version of a missing key is "0".
+// Only consistent keys support it.
 func IfVersion(version string) WriteOption {
 	return func(query url.Values) { query.Set("cas", version) }
+}
+
+// IfLocalVersion is like [IfVersion], for the store. Only the agent's copy is compared, so a write on another agent can succeed too.
+func IfLocalVersion(version string) WriteOption {
+	return func(query url.Values) { query.Set("local_cas", version) }
 }
 
 // TTL makes a key expire. Only the store supports it.
@@ -151,7 +157,7 @@ func writeQuery(options []WriteOption) (url.Values, error) {
 		option(query)
 	}
 	// The store would treat an empty version as no condition at all.
-	if query.Has("cas") && query.Get("cas") == "" {
+	if query.Has("cas") && query.Get("cas") == "" || query.Has("local_cas") && query.Get("local_cas") == "" {
 		return nil, invalid(`the version is empty: pass the version of the key, or "0" for a new key`)
 	}
 	return query, nil

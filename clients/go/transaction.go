@@ -18,7 +18,7 @@ func Put(key string, value []byte, options ...WriteOption) Edit {
 	return Edit{action: "put", key: key, value: value, options: options}
 }
 
-// Delete returns an edit that deletes a key. With [IfVersion], the key must have that version or be missing.
+// Delete returns an edit that deletes a key. With [IfVersion], the key must have that version.
 func Delete(key string, options ...WriteOption) Edit {
 	return Edit{action: "delete", key: key, options: options}
 }

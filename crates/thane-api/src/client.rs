@@ -393,6 +393,11 @@ impl Client {
         self.decoder.stale_age()
     }
 
+    /// Whether the token has hidden a part of the last response.
+    pub const fn is_filtered(&self) -> bool {
+        self.decoder.is_filtered()
+    }
+
     /// Starts a stream of the events that match `filter` (`*` for all). [`Client::next_record`]
     /// yields them.
     pub fn stream(&mut self, filter: &str) -> Result<(), RpcError> {

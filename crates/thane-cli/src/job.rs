@@ -160,6 +160,11 @@ impl Job {
         self.is_interrupted = true;
     }
 
+    /// Undoes [`Job::interrupt`], for a command that has not taken its signal for a request to stop.
+    pub(crate) const fn resume(&mut self) {
+        self.is_interrupted = false;
+    }
+
     /// Forwards a signal. Any but a request to stop goes only to the command.
     pub(crate) fn forward(&mut self, received: Received, stop: Stop) {
         if received.is_from_terminal && self.group.is_none() {

@@ -38,6 +38,7 @@ thane_term::flags! {
     ALL: bool = "all",
     pub(crate) RAW: bool = "raw",
     CAS: str = "cas",
+    LOCAL_CAS: str = "local-cas",
     FILE: str = "file",
     TTL: GoDuration = "ttl",
     BY: i64 = "by",
@@ -193,8 +194,12 @@ fn put_flags() -> FlagSet {
     .flag(
         CAS,
         "Write only if the key still has this version, as shown by 'get -format=json'; 0 means \
-         that the key must not exist. In the store, only this agent checks the version, so other \
-         members can still write concurrently.",
+         that the key must not exist. Only consistent keys support this.",
+    )
+    .flag(
+        LOCAL_CAS,
+        "Like -cas, for the store. Only this agent's copy is compared, so a write on another \
+         member can succeed too.",
     )
     .flag(FILE, "Read the value from this file.")
     .flag(
@@ -258,9 +263,13 @@ fn put(parsed: &Parsed, _output: &mut Output) -> CommandResult {
         element,
         [EditAction::Put, EditAction::PutField, EditAction::Insert],
     )?;
-    let expects = match &parsed[CAS] {
-        "" => None,
-        text => Some(text.parse().map_err(|_error| {
+    // An empty version is most often an unset variable, and must not make the write unconditional.
+    let expects = match (parsed.given(CAS), parsed.given(LOCAL_CAS)) {
+        (None, None) => None,
+        (Some(_), Some(_)) => {
+            return Err(Failure::Usage("-cas and -local-cas cannot be used together."));
+        }
+        (Some(text), None) | (None, Some(text)) => Some(text.parse().map_err(|_error| {
             Failure::with_hint(
                 format!("'{text}' is not a valid key version."),
                 "Run 'thane kv get -format=json' to see the current version.",
@@ -281,6 +290,7 @@ fn put(parsed: &Parsed, _output: &mut Output) -> CommandResult {
         name: name.to_owned(),
         value,
         expects,
+        is_local: parsed.is_set(LOCAL_CAS).then_some(true),
         lasts_ms: milliseconds(lasts),
         ..KeyEdit::new(key, action)
     };

@@ -36,6 +36,8 @@ thane_term::flags! {
     IGNORE_BACKGROUND: bool = "ignore-background",
 }
 
+/// The exit status if the lock was lost, and the command has succeeded anyway.
+const LOST: i32 = 1;
 /// The exit status if the lock was not free in time: `EX_TEMPFAIL` of `sysexits`.
 const NOT_FREE: i32 = 75;
 /// Maximum time to wait for the release of the lock. If that fails, the lease expires.
@@ -63,7 +65,7 @@ pub fn flags() -> FlagSet {
          Exit code: the command's, or 128 plus the number of the signal that ended it. 75: the \
          lock was not free within\n\
          -wait. 126 and 127: the command cannot be run, or does not exist. 1: the voters could not \
-         decide.",
+         decide, or the lock was lost and the command still exited with 0.",
     )))
     .with_command()
     .flag(
@@ -293,7 +295,8 @@ impl Lock<'_> {
             if let Some(status) = job.poll(now) {
                 // A supervisor must see a failure, so that it starts the job again.
                 if is_lost {
-                    return Ending::of(status, None);
+                    let failure = Some(status).filter(|status| !status.success());
+                    return failure.map_or(Ending::Code(LOST), |status| Ending::of(status, None));
                 }
                 let late_stop = || exit::late_stop(status, &self.events, Event::into_signal);
                 return Ending::of(status, stop.or_else(late_stop));

@@ -2,6 +2,7 @@
 
 mod registration;
 pub mod run;
+mod survival;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -29,6 +29,7 @@
 mod acquire;
 mod contender;
 mod deletions;
+mod deletions;
 mod election;
 mod ended;
 mod follow;

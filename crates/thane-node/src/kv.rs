@@ -39,6 +39,7 @@ use bytes::Bytes;
 #[doc(hidden)]
 pub use thane_core::kv::Update;
 pub use thane_core::kv::command::{Action, Edit, Status};
+use thane_core::Config;
 use thane_core::kv::command::{KvAnswer, KvCommand, OnDisk};
 pub use thane_core::kv::{Entry, Kind, SET_ASIDE_PREFIX, Value, limits};
 use thane_core::kv::{NUMBER, SHARED_NUMBER, SYSTEM_NUMBER, View};
@@ -69,6 +70,7 @@ struct Stores([Store; 3]);
 
 struct Store {
     view: View,
+    is_enabled: bool,
     /// The progress of persisting writes.
     persisted: watch::Receiver<OnDisk>,
     /// Held by [`Kv::write_and_report`] from its read until its write is in memory.
@@ -78,13 +80,14 @@ struct Store {
 }
 
 /// Takes the views of the node's own store, the shared store and the system store.
-pub(crate) fn register(registry: &mut Registry, [own, shared, system]: [View; 3]) {
+pub(crate) fn register(registry: &mut Registry, config: &Config, [own, shared, system]: [View; 3]) {
     let stores = [
-        (NUMBER, own),
-        (SHARED_NUMBER, shared),
-        (SYSTEM_NUMBER, system),
+        (NUMBER, own, config.kv),
+        (SHARED_NUMBER, shared, config.cell.is_some()),
+        (SYSTEM_NUMBER, system, config.services),
     ]
-    .map(|(layer, view)| Store {
+    .map(|(layer, view, is_enabled)| Store {
+        is_enabled,
         persisted: registry.replica(layer, view.clone(), View::close),
         view,
         reporting: tokio::sync::Mutex::default(),
@@ -191,6 +194,9 @@ impl Kv {
     /// misleading. Removals and compare-and-set act only on values that this replica has, so on
     /// [`Node::kv`] they first wait up to [`LOADING_WAIT_MAX`] for it to load.
     pub fn freshness(&self) -> Freshness {
+        if !self.store().is_enabled {
+            return Freshness::Disabled;
+        }
         let now = self.node.now();
         self.node
             .inner
@@ -202,9 +208,11 @@ impl Kv {
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the
-    /// node has stopped.
+    /// node has stopped. [`ErrorKind::Disabled`](crate::ErrorKind::Disabled) if the node does not have
+    /// this store.
     pub async fn loaded(&self) -> Result<(), Error> {
         self.node.ensure_running()?;
+        self.ensure_enabled()?;
         loading::wait(
             LOADING_WAIT_MAX,
             || self.ensure_loaded(),
@@ -219,11 +227,25 @@ impl Kv {
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) while the local replica is
     /// loading.
     pub fn ensure_loaded(&self) -> Result<(), Error> {
+        self.ensure_enabled()?;
         if self.freshness().is_loaded() {
             Ok(())
         } else {
             Err(self.still_loading())
         }
+    }
+
+    fn ensure_enabled(&self) -> Result<(), Error> {
+        let setting = match self.which {
+            _ if self.store().is_enabled => return Ok(()),
+            Which::Own => "kv",
+            Which::Shared => "cell",
+            Which::System => "services",
+        };
+        Err(Error::disabled(format!(
+            "this store is disabled on {}; enable it with Builder::{setting}",
+            self.node.name()
+        )))
     }
 
     fn still_loading(&self) -> Error {
@@ -316,7 +338,7 @@ impl Kv {
     ///
     /// # Errors
     /// [`WriteError::Differs`] if the version differs. See also [`Kv::put`].
-    pub async fn put_if(
+    pub async fn put_if_local(
         &self,
         key: &str,
         value: impl Into<Bytes>,

@@ -35,6 +35,7 @@ mod pressure;
 mod voter_check;
 mod voters;
 
+use std::task::{Context, Poll, Waker};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -55,6 +56,7 @@ pub use thane_core::topics::command::ORIGINAL_NAME;
 #[deprecated(note = "renamed to StartAt")]
 pub use thane_core::topics::command::StartAt as From;
 pub use thane_core::topics::command::{Cursor, Moved, OVERLAP, StartAt, Summary};
+use thane_core::ErrorKind;
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
 pub use thane_core::topics::keys::{MemberKey, PublicKey, Trust};
 pub use thane_core::topics::settings::{
@@ -67,6 +69,8 @@ pub use thane_core::topics::{
 use thane_core::topics::{NUMBER, RebuildCommand, View};
 use thane_core::{Answer, CommandError, Input};
 use thane_wire::CollectExt;
+use tokio::task::JoinHandle;
+use tokio::task::coop::unconstrained;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -668,9 +672,50 @@ impl Topic {
     }
 
     /// Subscribes, starting at `from`. A slow subscriber can still read messages for as long as the
-    /// topic retains them. After that, it gets a [gap](Delivery::Gap).
+    /// topic retains them. After that, it gets a [gap](Delivery::Gap). [`StartAt::Now`] means the
+    /// time of this call, however late the first message is read.
     pub fn subscribe(&self, from: StartAt) -> Messages {
         Messages {
+            start: (from == StartAt::Now).then(|| self.find_end()),
+            ..self.reader(from)
+        }
+    }
+
+    /// Asks for the current end of the topic. The request is queued before this returns, so it
+    /// precedes the caller's next publish.
+    fn find_end(&self) -> JoinHandle<Result<StartAt, CommandError>> {
+        let node = self.node.clone();
+        let read = TopicCommand::Read {
+            topic: self.name.to_string(),
+            from: StartAt::Now,
+            count: 1,
+            bytes: AT_ONCE.1,
+        };
+        let mut end = Box::pin(unconstrained(async move {
+            match node.ask_topics(read).await {
+                Ok(TopicAnswer::Read { next, .. }) => Ok(StartAt::Cursor(next)),
+                Ok(other) => Err(unexpected(&other)),
+                // If the topic is created in time, all of its messages are new.
+                Err(error) if Error::from(error.clone()).kind() == ErrorKind::NotFound => {
+                    Ok(StartAt::Oldest)
+                }
+                Err(error) => Err(error),
+            }
+        }));
+        let runtime = self.node.runtime();
+        let _entered = runtime.enter();
+        match end.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(end) => runtime.spawn(std::future::ready(end)),
+            Poll::Pending => runtime.spawn(end),
+        }
+    }
+
+    /// Like [`Topic::subscribe`], for a caller that reads immediately. [`StartAt::Now`] then also skips
+    /// the messages that have arrived, but are still waiting for the disk.
+    #[doc(hidden)]
+    pub fn reader(&self, from: StartAt) -> Messages {
+        Messages {
+            start: None,
             node: Arc::downgrade(&self.node.inner),
             news: self.node.feature::<Notifications>().news(&self.name),
             topic: Arc::clone(&self.name),
@@ -704,6 +749,8 @@ pub struct Messages {
     news: watch::Receiver<()>,
     topic: Arc<str>,
     from: StartAt,
+    /// The task that finds out what [`StartAt::Now`] stands for.
+    start: Option<JoinHandle<Result<StartAt, CommandError>>>,
     /// Items that were read ahead, each with the cursor that follows it.
     read: VecDeque<(Delivery, Cursor)>,
     /// The cursor after the last item that was returned.
@@ -802,6 +849,11 @@ impl Messages {
     async fn read_on(&mut self) -> Result<bool, CommandError> {
         if !self.read.is_empty() {
             return Ok(true);
+        }
+        if let Some(start) = &mut self.start {
+            let found = start.await;
+            self.start = None;
+            self.from = found.map_err(|_runtime_ended| CommandError::Stopped)??;
         }
         if let (StartAt::Cursor(cursor), Some(seen)) = (self.from, &self.seen) {
             self.read_unread(PortableCursor {

@@ -105,7 +105,7 @@ pub use thane::{Forwarding, RpcCommand, Service, ThaneRequest, TimeoutClass};
 pub use topics::*;
 pub use typed_errors::{
     LoginOffer, add_client_address, encode_handshake_for_address, encode_typed_error,
-    encode_typed_handshake, mark_stale,
+    encode_typed_handshake, mark_filtered, mark_stale,
 };
 
 #[allow(deprecated, reason = "applications may still use them")]

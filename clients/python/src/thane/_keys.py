@@ -59,7 +59,7 @@ class Put:
 
 @dataclass(frozen=True)
 class Delete:
-    """An edit that deletes a key. With `cas`, the key must have that version or be missing."""
+    """An edit that deletes a key. With `cas`, the key must have that version."""
 
     key: str
     cas: str | None = None
@@ -105,22 +105,32 @@ class Keys:
         entries.age = age
         return entries
 
-    async def put(self, key: str, value: bytes | str, *, cas: str | None = None, ttl: float | None = None) -> None:
+    async def put(
+        self,
+        key: str,
+        value: bytes | str,
+        *,
+        cas: str | None = None,
+        local_cas: str | None = None,
+        ttl: float | None = None,
+    ) -> None:
         """Write a key.
 
         With `cas`, raise `ConflictError` unless the key has that version. The version of a missing key is "0".
+        The store has `local_cas` instead, which compares only the agent's copy: another agent's write can succeed too.
         With `ttl`, which only the store supports, the key expires after that many seconds.
         """
-        query = {"cas": _condition(cas), "ttl": None if ttl is None else duration(ttl)}
+        query = {"cas": _condition(cas), "local_cas": _condition(local_cas)}
+        query["ttl"] = None if ttl is None else duration(ttl)
         body = to_bytes(value)
         await self._transport.call("PUT", await self._path(key), query, body)
 
-    async def delete(self, key: str, *, cas: str | None = None) -> bool | None:
-        """Delete a key. With `cas`, raise `ConflictError` if the key has a different version.
+    async def delete(self, key: str, *, cas: str | None = None, local_cas: str | None = None) -> bool | None:
+        """Delete a key. With `cas` or `local_cas`, as for `put`, raise `ConflictError` unless it has that version.
 
         Return whether this call deleted the key, or None if the agent is too old to report that.
         """
-        query = {"cas": _condition(cas)}
+        query = {"cas": _condition(cas), "local_cas": _condition(local_cas)}
         path = await self._path(key)
         _, headers = await self._transport.exchange("DELETE", path, query, b"", self._transport.timeout)
         return headers["x-thane-deleted"] == "true" if "x-thane-deleted" in headers else None

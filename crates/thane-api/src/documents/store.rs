@@ -293,8 +293,10 @@ pub struct EditDocument {
     base64: Option<String>,
     /// For `count`.
     by: i64,
-    /// Proceed only if the key has this `version`. 0 requires that the key does not exist.
+    /// Always refused, because the store cannot compare across members.
     cas: Option<String>,
+    /// Proceed only if the key has this `version` on this agent, or is missing there for 0.
+    local_cas: Option<String>,
     /// Delete the key after this time.
     #[schemars(example = &"30s")]
     ttl: Option<String>,
@@ -311,10 +313,12 @@ impl EditDocument {
             base64,
             by,
             cas,
+            local_cas,
             ttl,
         } = self;
         let value = base64.map_or_else(|| Ok(value.into_bytes()), |text| decoded(&text))?;
-        let expects = cas.as_deref().map(version);
+        let is_local = local_cas.as_ref().map(|_| cas.is_none());
+        let expects = cas.or(local_cas).as_deref().map(version);
         let lasts = ttl.map(|text| {
             let lasts = parse_duration(&text).ok().and_then(GoDuration::to_std);
             let lasts = lasts
@@ -333,6 +337,7 @@ impl EditDocument {
             value,
             by,
             expects: expects.transpose()?,
+            is_local,
             lasts_ms: u64::try_from(lasts.transpose()?.unwrap_or_default()).unwrap_or(u64::MAX),
         })
     }

@@ -45,6 +45,8 @@ enum Order {
     Release,
     /// Report a crash.
     Abandon,
+    /// Register again after a release.
+    Resume,
 }
 
 pub(super) struct Registration(Sender<Order>);
@@ -78,6 +80,11 @@ impl Registration {
         _ = self.0.send(Order::Release);
     }
 
+    /// Registers the service again after [`Registration::release`].
+    pub(super) fn resume(&self) {
+        _ = self.0.send(Order::Resume);
+    }
+
     /// Leaves a critical instance behind, which alerts and the history show. [`Progress::Released`]
     /// follows.
     pub(super) fn abandon(&self) {
@@ -104,18 +111,40 @@ impl Holder {
         tell(Progress::Started(first));
 
         let mut due = Instant::now() + last_problem.as_ref().map_or(HEARTBEAT_INTERVAL, |_| RETRY);
-        let order = loop {
+        while let Some(order) = self.hold(orders, due, &mut last_problem) {
+            self.end(&order);
+            tell(Progress::Released {
+                was_registered: self.may_be_registered,
+            });
+            if !matches!(orders.recv(), Ok(Order::Resume)) {
+                return;
+            }
+            self.request.releases = false;
+            due = Instant::now() + self.renew(&mut last_problem);
+        }
+    }
+
+    /// Sends heartbeats until the next order. Returns `None` if the process is exiting.
+    fn hold(
+        &mut self,
+        orders: &Receiver<Order>,
+        mut due: Instant,
+        last_problem: &mut Option<String>,
+    ) -> Option<Order> {
+        loop {
             match orders.recv_timeout(RETRY) {
-                Ok(order) => break order,
-                Err(RecvTimeoutError::Disconnected) => return,
+                Ok(order) => return Some(order),
+                Err(RecvTimeoutError::Disconnected) => return None,
                 Err(RecvTimeoutError::Timeout) => {}
             }
             let is_disconnected = last_problem.is_none() && !self.is_connected();
             if is_disconnected || Instant::now() >= due {
-                due = Instant::now() + self.renew(&mut last_problem);
+                due = Instant::now() + self.renew(last_problem);
             }
-        };
+        }
+    }
 
+    fn end(&mut self, order: &Order) {
         match order {
             Order::Release => self.release(),
             // Behind a proxy or on another machine, the agent would wait for the TTL. But it takes
@@ -124,12 +153,9 @@ impl Holder {
                 self.request.attaches = true;
                 _ = self.send();
             }
-            Order::Abandon => {}
+            Order::Abandon | Order::Resume => {}
         }
         self.client = None;
-        tell(Progress::Released {
-            was_registered: self.may_be_registered,
-        });
     }
 
     fn release(&mut self) {

@@ -13,7 +13,8 @@ use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::{hostport, unix_socket};
 
 use super::registration::{Problem, Progress, Registration, TTL};
-use super::{ID, NAME, PORT, described, with_definition};
+use super::survival::Survival;
+use super::{ADDRESS, ID, NAME, PORT, described, with_definition};
 use crate::connection::{RPC_ADDR, with_connection};
 use crate::job::exit::{self, Ending};
 use crate::job::signals::{self, Forwarded, Notification, Received};
@@ -46,7 +47,7 @@ pub fn flags() -> FlagSet {
          registered later. Add a check to keep traffic away until the command is ready.\n\
          \n\
          All signals are forwarded. On SIGTERM, SIGINT or SIGQUIT, the service is deregistered \
-         first. If the command exits with\n\
+         first. A server that keeps serving after SIGQUIT is registered again. If the command exits with\n\
          status 0 and leaves processes running, they take its place. If it fails, the instance \
          becomes critical immediately.\n\
          The exit code is the command's, as for 'thane lock'.",
@@ -94,6 +95,7 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
         stop: None,
         held_signal: None,
         shutdown_delay,
+        survival: Survival::new(&parsed[ADDRESS], parsed[PORT].try_into().unwrap_or(0)),
     };
     let (owner, early_signals) = supervisor.await_agent(parsed, &definition)?;
 
@@ -185,6 +187,7 @@ struct Supervisor {
     /// That signal, until the command gets it.
     held_signal: Option<Received>,
     shutdown_delay: Duration,
+    survival: Survival,
 }
 
 impl Supervisor {
@@ -233,9 +236,17 @@ impl Supervisor {
         loop {
             let now = lease_time();
             if let Some(received) = self.held_signal.take_if(|_| self.phase == Phase::Unlisted) {
-                job.forward(received, Stop::CommandFirst);
+                self.forward_stop(&mut job, received);
             }
             let ended = job.poll(now);
+            if job.status().is_some_and(|status| !status.success()) {
+                self.survival.cancel();
+            }
+            if ended.is_none() && self.survival.has_survived(now) {
+                job.resume();
+                self.registration.resume();
+                (self.phase, self.stop) = (Phase::Listed, None);
+            }
             if let Some(status) = job.status().filter(|status| !status.success())
                 && self.phase == Phase::Listed
             {
@@ -251,7 +262,7 @@ impl Supervisor {
                 return Ending::of(status, self.stop);
             }
 
-            if let Some(received) = self.step(job.poll_timeout(now)) {
+            if let Some(received) = self.step(earliest([job.poll_timeout(now), self.survival.poll_timeout()])) {
                 self.handle_signal(&mut job, received);
             }
         }
@@ -269,8 +280,18 @@ impl Supervisor {
         } else {
             // Whoever sends a second signal does not want to wait.
             self.held_signal = None;
-            job.forward(received, Stop::CommandFirst);
+            self.stop = self.stop.filter(|it| *it != Signal::QUIT).or(Some(signal));
+            self.forward_stop(job, received);
         }
+    }
+
+    fn forward_stop(&mut self, job: &mut Job, received: Received) {
+        if self.stop == Some(Signal::QUIT) {
+            self.survival.watch(lease_time());
+        } else {
+            self.survival.cancel();
+        }
+        job.forward(received, Stop::CommandFirst);
     }
 
     fn release(&mut self) {

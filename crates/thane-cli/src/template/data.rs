@@ -68,6 +68,19 @@ impl Session {
         }
     }
 
+    /// Handles a result of which the token has hidden a part. Without any visible part, the template
+    /// would state that there is none.
+    fn check_access(&mut self, is_filtered: bool, is_empty: bool, what: &str) -> Result<(), Error> {
+        if is_filtered && is_empty {
+            let problem = format!("Permission denied: the token hides all {what}");
+            return Err(Error::new(ErrorKind::InvalidOperation, problem));
+        }
+        if is_filtered {
+            self.warnings.insert(format!("the token hides some {what}"));
+        }
+        Ok(())
+    }
+
     /// Adds a warning if the other key space has what a template has not found.
     fn missed(&mut self, prefix: &str, is_whole: bool) {
         if self.can_search {
@@ -190,7 +203,7 @@ impl Data {
         let shared = Arc::new(Mutex::new(session));
         let mut environment = jinja::environment();
         let session = Arc::clone(&shared);
-        environment.add_function("members", move || members(&mut lock(&session).keys.client));
+        environment.add_function("members", move || members(&mut lock(&session)));
         let session = Arc::clone(&shared);
         environment.add_function("service", move |name: &str, options: Kwargs| {
             service(&mut lock(&session), name, &options)
@@ -259,9 +272,12 @@ fn wait_for_cluster(client: &mut Client) -> Result<(), RpcError> {
     })
 }
 
-fn members(client: &mut Client) -> Result<Value, Error> {
+fn members(session: &mut Session) -> Result<Value, Error> {
+    let client = &mut session.keys.client;
     answered(wait_for_cluster(client))?;
     let mut members = answered(client.members())?;
+    let is_filtered = client.is_filtered();
+    session.check_access(is_filtered, members.is_empty(), "members")?;
     members.sort_indirect_by(|a, b| a.name.cmp(&b.name));
     let members = members.into_iter().map(|member| {
         let address = ip_of(&member).map_or_default(|ip| ip.to_string());
@@ -304,6 +320,11 @@ fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value,
             Err(warning) => _ = session.warnings.insert(warning.to_string()),
         }
     }
+    let what = format!(
+        "instances of '{name}', because it cannot read the service or their nodes"
+    );
+    let is_filtered = session.keys.client.is_filtered();
+    session.check_access(is_filtered, instances.is_empty(), &what)?;
     Ok(Value::from_serialize(instances))
 }
 
@@ -331,6 +352,8 @@ fn list(keys: &mut Keys, name: &str, tag: Option<&String>) -> Result<Vec<Service
 fn services(session: &mut Session) -> Result<Value, Error> {
     let entries = answered(session.keys.client.call(&ListServices::default()))?;
     session.note_staleness("services");
+    let is_filtered = session.keys.client.is_filtered();
+    session.check_access(is_filtered, entries.is_empty(), "services")?;
     let names = entries.into_iter().map(|entry| entry.name).collect_set();
     Ok(Value::from_serialize(names))
 }
@@ -352,10 +375,14 @@ fn keys(session: &mut Session, prefix: &str) -> Result<Value, Error> {
     session.read.prefixes.insert(prefix.to_owned());
     let mut all = BTreeMap::new();
     let mut after = String::new();
+    let mut is_filtered = false;
     loop {
         let entries = answered(session.keys.page(prefix, &after))?;
         session.note_staleness("keys");
+        is_filtered |= session.keys.client.is_filtered();
         let Some(last) = entries.last() else {
+            let what = format!("keys below '{prefix}'");
+            session.check_access(is_filtered, all.is_empty(), &what)?;
             if all.is_empty() {
                 session.missed(prefix, false);
             }

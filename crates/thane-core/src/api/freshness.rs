@@ -19,28 +19,31 @@ pub enum Freshness {
         /// The time since the view was last known to be current.
         age: Duration,
     },
+    /// The node does not have this view, so it is empty whatever the cluster has.
+    Disabled,
 }
 
 impl Freshness {
-    /// Returns `"loading"`, `"current"` or `"stale"`, the names used in JSON and in metric labels.
+    /// Returns the state's name in lowercase, as used in JSON and in metric labels.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Loading => "loading",
             Self::Current => "current",
             Self::Stale { .. } => "stale",
+            Self::Disabled => "disabled",
         }
     }
 
     /// Returns whether the view may be read at all.
     pub const fn is_loaded(self) -> bool {
-        !matches!(self, Self::Loading)
+        !matches!(self, Self::Loading | Self::Disabled)
     }
 
     /// Returns the age of a stale view, or zero.
     pub const fn age(self) -> Duration {
         match self {
             Self::Stale { age } => age,
-            Self::Loading | Self::Current => Duration::ZERO,
+            Self::Loading | Self::Current | Self::Disabled => Duration::ZERO,
         }
     }
 }

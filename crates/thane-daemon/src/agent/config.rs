@@ -124,7 +124,7 @@ pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Specs)> {
             .or(config.text(keys::HTTP_KV))
             .is_none()
     {
-        config.set(keys::HTTP_KV.name, Setting::Text("order".to_owned()));
+        config.set(keys::KV.name, Setting::Text("consistent".to_owned()));
     }
     Ok((config, definitions))
 }

@@ -253,7 +253,7 @@ impl Reader {
                 StartAt::Now => StartAt::Cursor(self.locate(boundary).await?),
                 other => other,
             };
-            return Ok(self.topic.subscribe(from));
+            return Ok(self.topic.reader(from));
         };
         let (messages, moved) = self.topic.resume(cursor).await?;
         if let Some(moved) = moved {
@@ -266,7 +266,7 @@ impl Reader {
     }
 
     async fn locate(&self, boundary: &Boundary) -> Result<Cursor, CommandError> {
-        let mut messages = self.topic.subscribe(StartAt::Now);
+        let mut messages = self.topic.reader(StartAt::Now);
         boundary
             .get_or_try_init(|| messages.cursor())
             .await
@@ -285,7 +285,7 @@ impl Reader {
     async fn next(&mut self, messages: &mut Messages) -> Result<Delivery, Break> {
         loop {
             if self.history == History::Loading {
-                let now = self.topic.subscribe(StartAt::Now).portable_cursor().await?;
+                let now = self.topic.reader(StartAt::Now).portable_cursor().await?;
                 if now.read.is_some() {
                     self.history = History::EndsAt(now.cursor);
                 }

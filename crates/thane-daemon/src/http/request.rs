@@ -141,12 +141,20 @@ impl Request {
     /// Parses the version in the `cas` parameter. An empty value is an error, so that an unset
     /// variable in a script cannot turn a conditional write into an unconditional one.
     pub(super) fn expected_version(&self) -> Result<Option<u64>, Error> {
-        if self.params.get("cas") == Some("") {
-            return Err(Error::invalid(
-                "The parameter 'cas' is empty; give the key's version, or 0 for a new key.",
-            ));
+        if self.params.has("local_cas") {
+            return Err(Error::invalid("Only the store has 'local_cas'; use 'cas'."));
         }
-        self.number("cas")
+        self.version("cas")
+    }
+
+    /// Like [`Request::expected_version`], for any parameter.
+    pub(super) fn version(&self, name: &str) -> Result<Option<u64>, Error> {
+        if self.params.get(name) == Some("") {
+            return Err(Error::invalid(format!(
+                "The parameter '{name}' is empty; give the key's version, or 0 for a new key."
+            )));
+        }
+        self.number(name)
     }
 
     /// Parses a boolean parameter, which defaults to false.

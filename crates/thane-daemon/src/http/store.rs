@@ -35,6 +35,8 @@ use crate::operations::store::Remove;
 /// How long a stream waits for a change before it polls again.
 const WAIT: Duration = Duration::from_secs(30);
 
+const LOCAL_CAS: &str = "Proceed only if the key has this `version` on this agent, or is missing \
+    there for 0. A write on another agent can succeed concurrently.";
 pub(super) const CAS: &str =
     "Proceed only if the key has this `version`. 0 requires that the key does not exist.";
 const TTL: &str = "Delete the key after this time.";
@@ -144,7 +146,7 @@ fn can_watch(route: &mut Route) {
 /// Adds the parameters that select what a write changes, and under which condition.
 fn target(route: &mut Route) {
     route
-        .query("cas", integer(), CAS)
+        .query("local_cas", integer(), LOCAL_CAS)
         .query("field", string(), "The field, if the key is a map.")
         .query("element", string(), "The element, if the key is a set.");
 }
@@ -281,9 +283,11 @@ fn edit(
     if lasts.is_some_and(|lasts| lasts < Duration::from_millis(1)) {
         return Err(Error::invalid("The 'ttl' must be at least 1ms."));
     }
+    let (version, local_version) = (request.version("cas")?, request.version("local_cas")?);
     Ok(KeyEdit {
         name: name.to_owned(),
-        expects: request.expected_version()?,
+        expects: version.or(local_version),
+        is_local: local_version.map(|_| version.is_none()),
         lasts_ms: milliseconds(lasts.unwrap_or_default()),
         ..KeyEdit::new(key, action)
     })
@@ -309,7 +313,7 @@ async fn write(
             }
             // The edits are applied atomically, so a condition on the first covers all of them.
             if let Some(first) = edits.first_mut() {
-                first.expects = edit.expects;
+                (first.expects, first.is_local) = (edit.expects, edit.is_local);
             }
             edits
         }

@@ -164,7 +164,9 @@ impl Operation for DeleteConsistentKey {
 
     async fn run(self, cx: Context<'_>) -> Result<bool, Error> {
         let Self { key, expects } = self;
-        let steps = vec![Step::Get(Arc::clone(&key)), Step::Delete { key, expects }];
+        // With a version, a missing key is a conflict.
+        let read = matches!(expects, None | Some(0)).then(|| Step::Get(Arc::clone(&key)));
+        let steps = read.into_iter().chain([Step::Delete { key, expects }]).collect();
         match cx.consistent_kv().await?.transact(steps).await {
             Ok(_) => Ok(true),
             Err(error) if error.refusal() == Some(Why::Missing) => Ok(false),

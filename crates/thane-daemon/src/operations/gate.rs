@@ -329,6 +329,11 @@ impl Caller {
         Ok(())
     }
 
+    /// Returns whether the token has hidden anything since the last call.
+    pub(crate) fn take_hidden(&self) -> bool {
+        matches!(&self.identity, Identity::Known(principal) if principal.take_hidden())
+    }
+
     /// If the last operation used a replica that answers while it is stale, returns how long it has
     /// been stale.
     pub(crate) fn stale_age(&self) -> Option<Duration> {

@@ -294,6 +294,13 @@ fn edit(edit: KeyEdit) -> Result<Edit, Error> {
     let action = edit
         .action()
         .ok_or_else(|| Error::invalid(format!("unknown action {:?} for the store", edit.action)))?;
+    if edit.expects.is_some() && edit.is_local != Some(true) {
+        return Err(Error::invalid(
+            "the store cannot compare and set across members, so two of them could both succeed; \
+             use the consistent keys, or compare only with this agent's copy through -local-cas \
+             (local_cas in HTTP and the clients, Local in the RPC)",
+        ));
+    }
     let KeyEdit {
         key,
         name,

@@ -188,7 +188,7 @@ impl Operation for ReadTopic {
         // A client that sent a cursor with a version vector can also parse such cursors.
         let is_portable = self.portable || from.as_ref().is_err_and(|cursor| cursor.read.is_some());
         let mut messages = match from {
-            Ok(from) => topic.subscribe(from),
+            Ok(from) => topic.reader(from),
             Err(cursor) => {
                 let (messages, moved) = topic.resume(cursor).await?;
                 note = moved.map_or_default(why_moved);

@@ -14,7 +14,7 @@ use thane_http::admission::{Class, Intake};
 use thane_wire::rpc::{
     self, Command, Diagnose, ForceNextLeave, KeyReply, Request, Response, ResponseBody,
     ResponseHeader, RpcCommand as _, ThaneRequest, VERSION, encode_typed_error, error_text,
-    mark_stale,
+    mark_filtered, mark_stale,
 };
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
@@ -334,6 +334,7 @@ impl Session {
         } else {
             &mut self.dispatcher
         };
+        dispatcher.caller.take_hidden();
         let mut response = request.serve_any(seq, dispatcher).await?;
         if let Some(age) = dispatcher
             .caller
@@ -341,6 +342,9 @@ impl Session {
             .filter(|_| self.has_typed_errors)
         {
             mark_stale(&mut response, age);
+        }
+        if self.has_typed_errors && dispatcher.caller.take_hidden() {
+            mark_filtered(&mut response);
         }
         self.outbox.respond([response.into()]);
         Ok(())
@@ -491,13 +495,17 @@ impl Session {
 
     /// Lists the members. This is the most frequent request, so all clients share one encoded body.
     async fn members(&mut self, seq: u64) -> Result<(), Error> {
+        self.dispatcher.caller.take_hidden();
         let listed = if self.is_diagnosing {
             self.call(ListAllMembers).await?
         } else {
             self.call(ListMembers).await?
         };
-        self.outbox
-            .respond([encoded(&Response::new(seq, "")), listed.body()]);
+        let mut header = Vec::from(encoded(&Response::new(seq, "")));
+        if self.has_typed_errors && self.dispatcher.caller.take_hidden() {
+            mark_filtered(&mut header);
+        }
+        self.outbox.respond([header.into(), listed.body()]);
         Ok(())
     }
 

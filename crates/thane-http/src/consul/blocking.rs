@@ -196,6 +196,16 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
         .filter(|_| !text.contains('\u{3bc}'))
 }
 
+/// Reads the `max_stale` parameter. As in Consul, zero means no limit.
+pub(crate) fn max_stale(params: &Params) -> Result<Option<Duration>, ApiError> {
+    let Some(text) = params.nonempty("max_stale").filter(|text| *text != "0") else {
+        return Ok(None);
+    };
+    let age = parse_duration(text)
+        .ok_or_else(|| ApiError::bad_request(format!("Invalid max_stale value {text:?}")))?;
+    Ok(Some(age).filter(|age| !age.is_zero()))
+}
+
 /// Responds immediately, or waits for a change if the client already has the current response. No
 /// response body is kept in memory during the wait.
 ///

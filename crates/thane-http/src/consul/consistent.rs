@@ -77,16 +77,7 @@ enum Mode {
 
 impl Mode {
     fn read(params: &Params) -> Result<Self, ApiError> {
-        let age_max = params.nonempty("max_stale").map(|text| {
-            if text == "0" {
-                Ok(Duration::ZERO)
-            } else {
-                blocking::parse_duration(text).ok_or_else(|| {
-                    ApiError::bad_request(format!("Invalid max_stale value {text:?}"))
-                })
-            }
-        });
-        Ok(match age_max.transpose()?.filter(|age| !age.is_zero()) {
+        Ok(match blocking::max_stale(params)? {
             _ if params.has("consistent") => Self::Linearizable,
             Some(age_max) => Self::Stale { age_max },
             None if params.has("stale") => Self::Stale {

@@ -29,7 +29,7 @@ use self::waiting::Waiting;
 use super::blocking::{self, Answer};
 use super::cache::Cache;
 use super::fingerprint::Fingerprint;
-use super::reads::with_freshness;
+use super::reads::with_age;
 use crate::bulk::Worker;
 use crate::error::Reply;
 use crate::params::{ApiRequest, Content, ensure_given};
@@ -232,7 +232,7 @@ async fn read(asked: ApiRequest) -> Reply {
         Ok(answer)
     })
     .await
-    .map(|response| with_freshness(response, store.freshness()))
+    .and_then(|response| with_age(&params, response, store.freshness()))
 }
 
 fn list_and_share(asked: &ApiRequest, version: Option<u64>) -> Result<Answer, ApiError> {

@@ -61,8 +61,8 @@ fn parameters(api: &mut Document) {
     );
     api.presence_flag(
         "consistent",
-        "Make the read linearizable. Only keys and sessions with `-http-kv=order` support this, \
-         and it is their default.",
+        "Make a read of keys or sessions with `-http-kv=order` linearizable, which is their \
+         default. Any other read fails while the agent's replica is stale.",
     );
     api.presence_flag(
         "cached",

@@ -189,13 +189,11 @@ async fn respond(
             changed,
         )
     };
-    Ok(with_age(
-        blocking::respond(params, changes.map(QueryChanges), || {
+    let response = blocking::respond(params, changes.map(QueryChanges), || {
             std::future::ready(evaluate())
         })
-        .await?,
-        services.catalog(),
-    ))
+        .await?;
+    with_age(params, response, services.catalog().freshness())
 }
 
 struct QueryChanges(thane::kv::Watch);
@@ -219,7 +217,7 @@ async fn explain(
 ) -> Reply {
     let query = queries(&api).resolve(&name).await.map_err(lookup_error)?;
     principal.require(query.definition.need(Level::Read))?;
-    unblockable(&api, &json!({ "Query": QueryDocument::of(query) }))
+    unblockable(&api, &params, &json!({ "Query": QueryDocument::of(query) }))
 }
 
 #[derive(Debug, Serialize)]
@@ -280,7 +278,7 @@ async fn execute(
         datacenter,
         failovers: outcome.failovers,
     };
-    unblockable(&api, &execution)
+    unblockable(&api, &params, &execution)
 }
 
 /// As in Consul, zero or less means no limit.
@@ -310,8 +308,8 @@ fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
 
 /// Adds the headers of a blocking query. Go's client requires them even on routes that cannot block
 /// in Consul.
-fn unblockable(api: &Api, body: &impl Serialize) -> Reply {
+fn unblockable(api: &Api, params: &Params, body: &impl Serialize) -> Reply {
     let mut response = blocking::json(body)?;
     blocking::add_index(response.headers_mut(), 1);
-    Ok(with_age(response, api.node().services().catalog()))
+    with_age(params, response, api.node().services().catalog().freshness())
 }

@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-use thane::Freshness;
+use thane::{Error, Freshness};
 use thane::access::Principal;
 use thane::services::{Catalog, Index, Instance, Subject};
 
@@ -227,6 +227,7 @@ impl Read {
         let services = api.node().services();
         services.loaded().await.map_err(ApiError::internal)?;
         let catalog = services.catalog();
+        ensure_fresh(&self.params, catalog.freshness())?;
         let watched = blocking::waits(&self.params)?.then(|| api.relays().watch(catalog, subjects));
         let evaluate = || {
             // A member that started alone returns to the loading state when it meets other members.
@@ -267,29 +268,38 @@ impl Read {
                 None => answer,
             })
         };
-        Ok(with_age(
-            blocking::respond(&self.params, watched, || std::future::ready(evaluate())).await?,
-            catalog,
-        ))
+        let evaluate = || std::future::ready(evaluate());
+        let response = blocking::respond(&self.params, watched, evaluate).await?;
+        with_age(&self.params, response, catalog.freshness())
     }
 }
 
-/// Reports the age of a stale catalog in `X-Consul-LastContact`.
-///
-/// `X-Consul-KnownLeader` stays `true`. The catalog needs no leader, and a client that discards
-/// leaderless responses would lose the instances that it can still reach in a partition.
-pub(crate) fn with_age(response: Response, catalog: &Catalog) -> Response {
-    with_freshness(response, catalog.freshness())
+/// Fails if a replica is too stale for the `consistent` or `max_stale` parameter.
+fn ensure_fresh(params: &Params, freshness: Freshness) -> Result<(), ApiError> {
+    let age_max = blocking::max_stale(params)?;
+    let Freshness::Stale { age } = freshness else {
+        return Ok(());
+    };
+    if params.has("consistent") || age_max.is_some_and(|age_max| age > age_max) {
+        return Err(ApiError::internal(Error::unavailable(format!(
+            "this agent has been cut off from its cluster for {}s; use another agent, or omit \
+             ?consistent and ?max_stale to read its last known state",
+            age.as_secs()
+        ))));
+    }
+    Ok(())
 }
 
-/// Like [`with_age`], for any replica.
-pub(crate) fn with_freshness(mut response: Response, freshness: Freshness) -> Response {
+/// Reports the age of a stale replica, or fails if the request does not accept that age.
+/// `X-Consul-KnownLeader` stays true, because clients would otherwise discard reachable instances.
+pub(crate) fn with_age(params: &Params, mut response: Response, freshness: Freshness) -> Reply {
+    ensure_fresh(params, freshness)?;
     if let Freshness::Stale { age } = freshness {
         response
             .headers_mut()
             .insert(LAST_CONTACT, (age.as_millis() as u64).into());
     }
-    response
+    Ok(response)
 }
 
 /// `None` means that nothing is watched.

@@ -10,6 +10,7 @@ use super::lock::acquire;
 use super::{
     Changes, ConsistentError, ConsistentKv, Lock, LockOptions, Part, Scope, Usage, lock_parts,
 };
+use crate::Freshness;
 use crate::node::Node;
 use crate::{CommandError, Error};
 
@@ -47,6 +48,8 @@ pub struct Election {
     kv: ConsistentKv,
     key: Arc<str>,
     changes: Changes,
+    /// Whether the replica was current when [`Election::changed`] last returned.
+    was_current: bool,
 }
 
 impl Election {
@@ -59,7 +62,7 @@ impl Election {
         let parts = [Part::Key(Arc::clone(&key))];
         let kv = node.consistent_parts(&parts, Usage::Client).await?;
         let changes = kv.changes(Scope::Key(key.to_string()));
-        Ok(Self { kv, key, changes })
+        Ok(Self { kv, key, changes, was_current: true })
     }
 
     /// Waits until this process becomes the leader. It remains the leader until the returned lock
@@ -83,11 +86,12 @@ impl Election {
         acquire(&kv, &self.key, &self.key, options, deadline).await
     }
 
-    /// The current leader, according to this member's replica. A node that has stopped knows no
-    /// leader.
+    /// The current leader, according to this member's replica. A node that has stopped, or whose replica
+    /// is stale, knows no leader.
     pub fn leader(&self) -> Option<Leader> {
         self.kv.node().ensure_running().ok()?;
-        let pair = self.kv.get(&self.key)?;
+        self.is_current().then_some(())?;
+        let pair = self.kv.get_stale(&self.key)?;
         Some(Leader {
             value: pair.value,
             fence: pair.holder?.fence,
@@ -100,11 +104,27 @@ impl Election {
     /// # Errors
     /// If the node has stopped.
     pub async fn changed(&mut self) -> Result<Option<Leader>, Error> {
+        let (kv, was_current) = (&self.kv, self.was_current);
+        let freshness_changes = async {
+            if was_current {
+                return kv.not_current().await;
+            }
+            while kv.freshness() != Freshness::Current {
+                kv.node().pause(RETRY).await;
+            }
+        };
         tokio::select! {
             biased;
-            _ = self.kv.node().stopped() => Err(CommandError::Stopped.into()),
-            () = self.changes.next() => Ok(self.leader()),
+            _ = kv.node().stopped() => return Err(CommandError::Stopped.into()),
+            () = self.changes.next() => {}
+            () = freshness_changes => {}
         }
+        self.was_current = self.is_current();
+        Ok(self.leader())
+    }
+
+    fn is_current(&self) -> bool {
+        self.kv.freshness() == Freshness::Current
     }
 
     /// Like [`Election::changed`], but returns `None` if the node has stopped.

@@ -9,6 +9,7 @@ use thane_core::consistent::{
 };
 use thane_core::{CommandError, Freshness};
 
+use super::deletions;
 use super::follow::Replicas;
 use super::partial::Hold;
 use super::unchanged::{self, Reduced};
@@ -174,19 +175,40 @@ impl ConsistentKv {
         self.node.view().not_current().await;
     }
 
-    /// Reads a key from this member's replica, which may be stale. Call
-    /// [`catch_up`](Self::catch_up) first to see every acknowledged write, as `thane kv get` does.
-    pub fn get(&self, key: &str) -> Option<Pair> {
+    /// Reads a key. The result reflects every write that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// See [`ConsistentKv::catch_up`].
+    pub async fn get_NEW(&self, key: &str) -> Result<Option<Pair>, ConsistentError> {
+        self.catch_up().await?;
+        Ok(self.get_stale(key))
+    }
+
+    /// Lists all pairs with this prefix, as current as for [`get`](Self::get).
+    ///
+    /// # Errors
+    /// See [`ConsistentKv::catch_up`].
+    pub async fn list_NEW(&self, prefix: &str) -> Result<Vec<Pair>, ConsistentError> {
+        self.catch_up().await?;
+        Ok(self.list_stale(prefix))
+    }
+
+    #[deprecated = "RENAME"]
+    pub fn get(&self, key: &str) -> Option<Pair> { self.get_stale(key) }
+    #[deprecated = "RENAME"]
+    pub fn list(&self, key: &str) -> Vec<Pair> { self.list_stale(key) }
+
+    /// Reads a key from this member's replica, without contacting the voters. It can miss writes.
+    pub fn get_stale(&self, key: &str) -> Option<Pair> {
         self.read(|store| store.get(key).cloned())
     }
 
-    /// Lists all pairs with this prefix from this member's replica, which may be stale, as for
-    /// [`get`](Self::get).
-    pub fn list(&self, prefix: &str) -> Vec<Pair> {
+    /// Like [`get_stale`](Self::get_stale), for all pairs with this prefix.
+    pub fn list_stale(&self, prefix: &str) -> Vec<Pair> {
         self.pairs(prefix).iter().cloned().collect()
     }
 
-    /// Like [`ConsistentKv::list`], but takes microseconds for any number of keys.
+    /// Like [`ConsistentKv::list_stale`], but takes microseconds for any number of keys.
     #[doc(hidden)]
     pub fn pairs(&self, prefix: &str) -> Pairs {
         self.read(|store| store.pairs_with(prefix))
@@ -290,16 +312,21 @@ impl ConsistentKv {
     /// were read, and the written pairs without their values.
     ///
     /// An unconditional write of the value that a key already has leaves its revision unchanged,
-    /// and wakes no watcher.
+    /// and wakes no watcher. A deletion that expects a revision is rejected if the key is missing.
     ///
     /// # Errors
     /// See [`ConsistentKv::put`].
     pub async fn transact(&self, steps: Vec<Step>) -> Result<Vec<Pair>, ConsistentError> {
-        self.transact_with(steps, IdenticalCas::Writes).await
+        if !steps.iter().any(deletions::is_versioned) {
+            return self.transact_with(steps, IdenticalCas::Writes).await;
+        }
+        let (steps, checks) = deletions::add_checks(steps);
+        let result = Box::pin(self.transact_with(steps, IdenticalCas::Writes)).await;
+        result.map_err(|error| checks.attribute(error))
     }
 
     /// Like [`ConsistentKv::transact`], but `cas` selects how to treat a compare-and-set that
-    /// writes the current value.
+    /// writes the current value. As in Consul, deleting a missing key always succeeds.
     ///
     /// # Errors
     /// See [`ConsistentKv::put`].
@@ -350,8 +377,8 @@ impl ConsistentKv {
     /// this returns: it precedes later writes of this member, although its outcome has not been
     /// awaited yet. Many calls can thus share a round trip to the voters.
     ///
-    /// Returns `None`, and changes nothing, if the transaction is very large or would write a
-    /// current value again, or if the queue is full. Await the earlier calls, and then use
+    /// Returns `None`, and changes nothing, if the transaction is very large, would write a current
+    /// value again or deletes a key by its revision, or if the queue is full. Await the earlier calls, and then use
     /// [`ConsistentKv::transact`].
     pub fn enqueue(
         &self,
@@ -360,7 +387,8 @@ impl ConsistentKv {
         let needs_more = |store: &ConsistentStore| {
             needs_keys(store, steps) || Reduced::of(store, steps, IdenticalCas::Writes).is_some()
         };
-        if handover::forges_claim(steps) || self.read(needs_more) {
+        let needs_checks = steps.iter().any(deletions::is_versioned);
+        if needs_checks || handover::forges_claim(steps) || self.read(needs_more) {
             return None;
         }
         self.try_decide(Command::Transact(steps.to_vec()))

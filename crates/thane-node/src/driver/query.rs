@@ -54,20 +54,18 @@ impl Query {
         self
     }
 
-    /// Restricts the query to members with these names. Repeated calls add to the list.
-    ///
-    /// As in Serf, **an empty list does not restrict the query**. That is rarely intended when the
-    /// list was computed, so it logs a warning.
+    /// Restricts the query to members with these names. Repeated calls add to the list. An empty
+    /// list selects no member.
     pub fn to_nodes<I>(mut self, names: I) -> Self
     where
         I: IntoIterator,
         I::Item: Into<String>,
     {
-        self.params
-            .filter_nodes
-            .extend(names.into_iter().map(Into::into));
-        if self.params.filter_nodes.is_empty() {
-            tracing::warn!(target: "thane::serf", "a query names no members, so all receive it");
+        let selected = &mut self.params.filter_nodes;
+        selected.extend(names.into_iter().map(Into::into));
+        // On the wire, an empty list selects everyone. No member has an empty name.
+        if selected.is_empty() {
+            selected.push(String::new());
         }
         self
     }

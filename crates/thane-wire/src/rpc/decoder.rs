@@ -252,6 +252,11 @@ impl ResponseDecoder {
         self.class.stale_age
     }
 
+    /// Whether the token has hidden a part of the last response.
+    pub const fn is_filtered(&self) -> bool {
+        self.class.is_filtered
+    }
+
     /// The offer in the response that has just been returned. It is empty unless that was a
     /// handshake's.
     pub fn login_offer(&self) -> &super::LoginOffer {

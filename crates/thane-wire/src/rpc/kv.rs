@@ -46,6 +46,9 @@ pub struct KeyEdit {
     pub by: i64,
     /// If set, the key must have this version. 0 means that the key must not exist.
     pub expects: Option<u64>,
+    /// Whether the caller accepts that only this agent's replica is compared with `expects`. The store
+    /// requires this.
+    pub is_local: Option<bool>,
     /// The duration of the lease in milliseconds. 0 means no expiry.
     pub lasts_ms: u64,
 }
@@ -226,7 +229,8 @@ wire! {
     map ReadKeys { after: "After", count: "Count", prefix: "Prefix", is_whole: "Whole" }
     map WriteKeys { edits: "Edits" }
     map KeyEdit {
-        action: "Action", by: "By", expects: "Expects" if set, key: "Key", lasts_ms: "Lasts", name: "Name", value: "Value",
+        action: "Action", by: "By", expects: "Expects" if set, key: "Key", lasts_ms: "Lasts", is_local: "Local" if set,
+        name: "Name", value: "Value",
     }
     map Written { sums: "Sums" }
     map KeyEntry { ends: "Ends", key: "Key", others: "Others", time: "Time", value: "Value", version: "Version" }

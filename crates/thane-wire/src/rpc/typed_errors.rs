@@ -16,6 +16,7 @@ const OPTION: &str = "TypedErrors";
 const KIND: &str = "ErrorKind";
 const CODE: &str = "ErrorCode";
 const STALE: &str = "StaleMs";
+const FILTERED: &str = "Filtered";
 const CHALLENGE: &str = "Challenge";
 const CLIENT_ADDRESS: &str = "ClientAddr";
 const HOST_TOKEN_FILE: &str = "HostTokenFile";
@@ -70,6 +71,19 @@ pub fn mark_stale(response: &mut Vec<u8>, age: Duration) {
             .uint(age.as_millis() as u64);
         response.splice(..1, start);
     }
+}
+
+/// Notes in an encoded response that the caller's token hides a part of the result.
+pub fn mark_filtered(response: &mut Vec<u8>) {
+    let Some(fields) = response.first().map(|marker| marker & SMALL_MAP_LENGTH) else {
+        return;
+    };
+    let mut start = Vec::new();
+    Writer::rpc(&mut start)
+        .map(usize::from(fields) + 1)
+        .str(FILTERED)
+        .bool(true);
+    response.splice(..1, start);
 }
 
 /// Adds the address from which the agent sees a client connect to the encoded response to its
@@ -141,6 +155,7 @@ pub(super) struct Class {
     kind: Option<ErrorKind>,
     code: Option<ErrorCode>,
     pub(super) stale_age: Option<Duration>,
+    pub(super) is_filtered: bool,
     pub(super) login: LoginOffer,
     pub(super) client_address: Option<String>,
 }
@@ -159,6 +174,7 @@ impl Class {
             KIND => class.kind = ErrorKind::from_name(r.str(key)?),
             CODE => class.code = ErrorCode::from_name(r.str(key)?),
             STALE => class.stale_age = Some(Duration::from_millis(r.u64(key)?)),
+            FILTERED => class.is_filtered = r.bool(key)?,
             CHALLENGE => class.login.challenge = r.bytes(key)?.unwrap_or_default().to_vec(),
             CLIENT_ADDRESS => class.client_address = Some(r.str(key)?.to_owned()),
             HOST_TOKEN_FILE => r.str(key)?.clone_into(&mut class.login.host_token_file),

@@ -187,7 +187,7 @@ async fn a_newcomer_loads_a_key_before_comparing_or_deleting_it() {
     let a = builder(&net, "a").start().await.unwrap();
     a.kv().put("key", "value").await.unwrap();
     let b = builder(&net, "b").seeds(["a"]).start().await.unwrap();
-    b.kv().put_if("key", "default", 0).await.unwrap_err();
+    b.kv().put_if_local("key", "default", 0).await.unwrap_err();
     let c = builder(&net, "c").seeds(["a"]).start().await.unwrap();
     c.kv().delete("key").await.unwrap();
     sleep(Duration::from_secs(5)).await;

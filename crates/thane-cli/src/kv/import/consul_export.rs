@@ -6,11 +6,16 @@ use std::io;
 use anyhow::bail;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::de::Error as _;
+use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use thane_term::output::Failure;
 
 use super::{NOTHING_IMPORTED, unreadable};
+
+/// The fields that only Thane's own documents have. Their values are not base64.
+const OWN_FIELDS: [&str; 7] = ["base64", "counter", "set", "map", "ends", "time", "version"];
+
+type Fields = BTreeMap<String, IgnoredAny>;
 
 /// A key. Like `consul kv import`, this also reads the response of `GET /v1/kv/?recurse`, whose
 /// fields are capitalized.
@@ -18,10 +23,9 @@ use super::{NOTHING_IMPORTED, unreadable};
 pub(super) struct ConsulKey {
     #[serde(alias = "Key")]
     pub(super) key: String,
-    /// Required, so that an array of Thane's own documents is not mistaken for base64.
-    #[serde(alias = "Flags")]
+    #[serde(alias = "Flags", default)]
     pub(super) flags: u64,
-    #[serde(alias = "Value", deserialize_with = "consul_value")]
+    #[serde(alias = "Value", default, deserialize_with = "consul_value")]
     pub(super) value: Vec<u8>,
 }
 
@@ -36,8 +40,10 @@ pub fn consul_value<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Er
 /// Whether a line looks like an entry that was taken out of the array, as by `jq -c '.[]'`. Thane's
 /// exports omit flags of 0.
 pub(super) fn resembles_entry(line: &str) -> bool {
+    let has_flags = |fields: Fields| fields.contains_key("flags") || fields.contains_key("Flags");
     serde_json::from_str::<ConsulKey>(line)
         .is_ok_and(|entry| entry.flags == 0 && !entry.value.is_empty())
+        && serde_json::from_str(line).is_ok_and(has_flags)
 }
 
 /// Parses the file `name`, given its first line that is not blank, and the numbered lines after it.
@@ -52,6 +58,13 @@ pub(super) fn parse(
     for (number, line) in rest {
         text.push('\n');
         text.push_str(&line.map_err(|error| invalid(unreadable(number, &error)))?);
+    }
+    let entries: Vec<Fields> = serde_json::from_str(&text).unwrap_or_default();
+    let mut fields = entries.iter().flat_map(Fields::keys);
+    if let Some(field) = fields.find(|field| OWN_FIELDS.contains(&field.as_str())) {
+        return Err(invalid(format!(
+            "This JSON array is not the output of 'consul kv export': it has the field '{field}'"
+        )));
     }
     let keys: Vec<ConsulKey> = serde_json::from_str(&text).map_err(|error| {
         invalid(format!(

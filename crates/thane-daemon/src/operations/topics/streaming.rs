@@ -49,7 +49,7 @@ impl Operation for Subscribe<'_> {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let topic = cx.node().topic(self.topic);
         let from = match parse_from(self.from)? {
-            Ok(start) => topic.subscribe(start).cursor().await?.into(),
+            Ok(start) => topic.reader(start).cursor().await?.into(),
             Err(cursor) => cursor,
         };
         let mut batches = topic.batches(from);

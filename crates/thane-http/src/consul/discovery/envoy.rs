@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use thane::access::Principal;
 use thane::services::{Health, Index, Instance};
 
+use crate::Params;
 use crate::ApiError;
 use crate::consul::fingerprint::Fingerprint;
 use crate::consul::{blocking, reads};
@@ -124,7 +125,7 @@ pub(super) async fn endpoints(
         resources,
         type_url: ASSIGNMENT,
     })?;
-    Ok(reads::with_age(response, services.catalog()))
+    reads::with_age(&Params::parse(""), response, services.catalog().freshness())
 }
 
 /// Lists the instances that may receive traffic. An unknown service gets an empty list, because

@@ -59,10 +59,8 @@ pub(super) async fn targets(
         targets.extend(listed.map(|instance| target(&index, instance, &api.settings().datacenter)));
     }
     drop(index);
-    Ok(reads::with_age(
-        blocking::json(&targets)?,
-        services.catalog(),
-    ))
+    let freshness = services.catalog().freshness();
+    reads::with_age(&params, blocking::json(&targets)?, freshness)
 }
 
 fn target(index: &Index, instance: &Instance, datacenter: &str) -> Target {

@@ -36,7 +36,7 @@ pub(in crate::builder) fn start(
     cells::register(&mut registry);
     consistent::register(&mut registry);
     services::register(&mut registry, services, stores[2].clone());
-    kv::register(&mut registry, stores);
+    kv::register(&mut registry, core.config(), stores);
     if let Some(view) = operator {
         access::register(&mut registry, view);
     }
