@@ -2,9 +2,10 @@
 x-member: &member
   image: ${THANE_IMAGE:-thane:latest}
   build: .
+  # Only these containers are on the network, so they need no gossip key. Remove -insecure before you publish port 7946.
   command: >-
     agent -config-dir=/etc/thane.d -snapshot=/var/lib/thane/snapshot -data-dir=/var/lib/thane/data
-    -retry-join=node1 -retry-join=node2 -retry-join=node3 -retry-interval=2s
+    -insecure -retry-join=node1 -retry-join=node2 -retry-join=node3 -retry-interval=2s
   networks: [cluster]
   restart: unless-stopped
 

@@ -23,6 +23,9 @@ secretName: ""
 # A Secret of type kubernetes.io/tls. If it is set, port 8500 serves HTTPS instead of HTTP.
 tlsSecretName: ""
 
+# Lets tokens cross the network in clear text. It is required without tlsSecretName, and for expose.rpc.
+allowPlaintextTokens: false
+
 # Additional settings for all pods, with the keys of a configuration file. They are stored in a ConfigMap, so omit secrets.
 config: {}
 

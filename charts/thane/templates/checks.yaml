@@ -8,6 +8,15 @@
   {{- fail (printf "the name '%s' is longer than a StatefulSet's maximum of 52 characters; set a shorter fullnameOverride" $name) }}
 {{- end }}
 
+{{- if not .Values.allowPlaintextTokens }}
+  {{- if not .Values.tlsSecretName }}
+    {{- fail "tokens would cross the network in clear text; set tlsSecretName to serve HTTPS, or set allowPlaintextTokens=true if the network is private or encrypted" }}
+  {{- end }}
+  {{- if .Values.expose.rpc }}
+    {{- fail "the RPC has no TLS, so tokens would cross the network in clear text; turn off expose.rpc, or set allowPlaintextTokens=true if the network is private or encrypted" }}
+  {{- end }}
+{{- end }}
+
 {{- range $component := list "voters" "agents" }}
   {{- $values := get $.Values . }}
   {{- range $label, $_ := include "thane.labels" (set (pick $ "Values" "Release" "Chart") "component" .) | fromYaml }}

@@ -52,7 +52,7 @@ impl Installation {
 
     /// Changes values, and waits until all voters are updated and ready.
     pub(super) fn apply(&self, values: &str) -> Result<()> {
-        self.apply_chart(CHART, values)
+        self.apply_chart(CHART, &format!("allowPlaintextTokens=true,{values}"))
     }
 
     fn apply_chart(&self, chart: &str, values: &str) -> Result<()> {

@@ -25,7 +25,7 @@ pub(super) fn chart(release: &Release) -> Result<()> {
             "lint",
             "--strict",
             "--kube-version=1.34.0",
-            "--set=image.repository=thane",
+            "--set=image.repository=thane,allowPlaintextTokens=true",
             "--set",
             values,
         ]);

@@ -26,6 +26,7 @@ mod batch;
 mod budget;
 pub mod command;
 mod definitions;
+mod deletions;
 mod endorsements;
 mod execute;
 mod feeds;
@@ -145,6 +146,7 @@ pub struct Topics {
     /// [`Sender::life`].
     life: u32,
     registry: Registry,
+    deletions: deletions::Deletions,
     /// Whether another member's definitions have arrived since this process started.
     has_peer_definitions: bool,
     judge: Judge,

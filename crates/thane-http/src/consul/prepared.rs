@@ -212,6 +212,7 @@ async fn explain(
         api,
         principal,
         name,
+        params,
         ..
     }: ApiRequest,
 ) -> Reply {

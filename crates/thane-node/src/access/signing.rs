@@ -264,20 +264,12 @@ impl OperatorKey {
             .collect()
     }
 
+    /// The revocation never expires, because a site that is cut off may have extended the token.
     fn revoke(&self, known: &Snapshot, token: &Record, now: SystemTime) -> Result<Record, Error> {
         let body = RevocationBody {
             name: Snapshot::name_in(token),
         };
-        match last_expiry(token) {
-            u64::MAX => self.sign(known, kind::REVOKED_TOKEN, token.id(), &body, now),
-            expires => self.sign(
-                known,
-                kind::REVOKED_TOKEN,
-                token.id(),
-                &(body, expires),
-                now,
-            ),
-        }
+        self.sign(known, kind::REVOKED_TOKEN, token.id(), &body, now)
     }
 
     /// Signs every record that is in effect and has another signer, so that the other signers' keys

@@ -20,7 +20,7 @@ impl Topics {
         definition: &Definition,
         is_used: bool,
     ) -> bool {
-        if self.rejects_card(cx, definition) {
+        if self.rejects_card(cx, definition) || self.repeat_deletion(cx, definition) {
             return false;
         }
         // Other members do not know which names this member's archives have.
@@ -99,6 +99,14 @@ impl Topics {
             return false;
         }
         self.persistence.definition_changed(name);
+        let is_superseded = |known: &&Definition| {
+            !known.is_deleted && !is_draft && known.version < definition.version
+        };
+        if let Some(deleted) = before.as_ref().filter(is_superseded)
+            && name != authority::NAME
+        {
+            self.remember_deletion(deleted);
+        }
         cx.tell(REDEFINED);
         self.restart_comparisons(cx);
         if name == authority::NAME {

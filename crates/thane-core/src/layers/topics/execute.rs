@@ -157,12 +157,14 @@ impl Topics {
         }
         let version = self.floor().next_version(known);
         let by = cx.own_name().to_string();
+        let mut settings = settings.to_words();
+        self.mark_as_new(cx, &mut settings);
         let definition = Definition {
             name,
             version,
             by,
             is_deleted: false,
-            settings: settings.to_words(),
+            settings,
         };
         let others = cx.choose(1);
         self.custody.count_own(1);

@@ -48,6 +48,8 @@ pub(super) mod row {
     pub(in crate::layers::topics) const GENERATIONS: u8 = b'q';
     /// When the latest generation last ran.
     pub(in crate::layers::topics) const CLOCK: u8 = b't';
+    /// The [fingerprint](super::super::deletions) of a deleted topic, which follows in the key.
+    pub(in crate::layers::topics) const DELETION: u8 = b'x';
 }
 
 /// Whether a row has the definition of a topic, or the record of its deletion.
@@ -62,6 +64,7 @@ pub(super) enum Item {
     /// A deleted topic. Another topic may have taken its ID since, so this sorts before
     /// [`Item::Log`].
     Gone(u64),
+    Deletion(u64),
     Definition(String),
     Member(Arc<str>),
     Log(u64),
@@ -113,6 +116,10 @@ impl Persistence {
         if self.journal.backlog() < BACKLOG_MAX {
             self.changed(|| Item::Gone(id));
         }
+    }
+
+    pub(super) fn deletion_added(&mut self, fingerprint: u64) {
+        self.changed(|| Item::Deletion(fingerprint));
     }
 
     pub(super) fn definition_changed(&mut self, name: &str) {
@@ -217,6 +224,10 @@ impl Topics {
                     }
                 }
                 Item::Gone(id) => disk::forget(*id, changes),
+                Item::Deletion(fingerprint) => {
+                    let key = [&[row::DELETION][..], &fingerprint.to_be_bytes()].concat();
+                    changes.put(&key, &[]);
+                }
                 Item::Definition(name) => {
                     let definition = registry.find(name);
                     let first_version = registry.first_version(name);
@@ -365,6 +376,11 @@ impl Topics {
             }
             _ if key == cluster_log::HistoryRow::KEY => {
                 cluster_log::HistoryRow::read(r, "history").map(|row| self.restore_history(cx, row))
+            }
+            row::DELETION => {
+                let fingerprint = name.try_into().map(u64::from_be_bytes);
+                self.deletions.extend(fingerprint);
+                Ok(())
             }
             row::GENERATIONS => self.generations.restore(r),
             row::CLOCK => r.u64("clock").map(|clock| self.generations.runs_at(clock)),

@@ -174,6 +174,7 @@ impl Settings {
                 }
                 "start" => one_of(value, &STARTS).map(|start| settings.start = start),
                 "shard" => one_of(value, &SHARDS).map(|shard| settings.shard = shard),
+                MARK => Ok(()),
                 _ => return Err(format!("unknown topic setting {name:?}")),
             };
             parsed.map_err(|what| format!("{name} is {value:?}, but it must be {what}"))?;
@@ -223,6 +224,8 @@ impl Settings {
 
 /// The value of `stop` that chooses the rule by message size.
 pub const AUTO: &str = "auto";
+/// The word that [tells a topic from a deleted one](super::deletions). It is not a setting.
+pub(super) const MARK: &str = "mark";
 const ORDERS: [(&str, Order); 4] = [
     ("none", Order::None),
     ("sender", Order::Sender),
