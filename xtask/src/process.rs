@@ -2,11 +2,13 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use std::{
+    collections::BTreeMap,
     env,
     ffi::OsString,
     io::Write as _,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::{Mutex, PoisonError},
 };
 
 /// A command for the `cargo` that started this binary.
@@ -116,6 +118,23 @@ pub fn tied_to_us(program: &Path) -> Command {
         command
     } else {
         Command::new(program)
+    }
+}
+
+/// The flags with which an agent replicates without a key or a data directory. Serf and Thane 0.1.4 do
+/// not have them.
+pub fn trusting_flags(program: &Path) -> &'static [&'static str] {
+    static KNOWN: Mutex<BTreeMap<PathBuf, bool>> = Mutex::new(BTreeMap::new());
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let has_flags = known.entry(program.to_owned()).or_insert_with(|| {
+        let help = Command::new(program).args(["agent", "-h"]).output();
+        let text = help.map_or_default(|help| [help.stdout, help.stderr].concat());
+        String::from_utf8_lossy(&text).contains("-ephemeral")
+    });
+    if *has_flags {
+        &["-insecure", "-ephemeral"]
+    } else {
+        &[]
     }
 }
 

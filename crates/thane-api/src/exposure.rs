@@ -120,11 +120,7 @@ impl Surface {
                      http_trusted_network."
                 .to_owned(),
         });
-        let open = rpc
-            .into_iter()
-            .chain(http)
-            .chain(handlers)
-            .chain(files);
+        let open = rpc.into_iter().chain(http).chain(handlers).chain(files);
         open.chain(self.overrides.clone())
             .chain(self.tls.as_ref().and_then(Exposure::of_certificate))
             .collect()

@@ -63,7 +63,7 @@ fn save_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "backup save [flags] FILE|-",
         "Write a backup to a file",
-        "Saves the consistent keys at a single revision, the store, the topics with their history, \
+        "Saves the consistent keys at a single revision, the store, the shared keys, the topics with their history, \
          and the external\n\
          services. The cluster keeps running. FILE is replaced only after the new backup has been \
          verified, and only its\n\

@@ -79,7 +79,9 @@ impl InitDirectory {
         path.pop();
 
         let documents = folder::documents(&path).map_err(|error| unusable(&path, error))?;
-        let documents = documents.iter().filter_map(|it| Some((it, Format::of(it)?)));
+        let documents = documents
+            .iter()
+            .filter_map(|it| Some((it, Format::of(it)?)));
         let (toml, others): (Vec<_>, Vec<_>) = documents.partition(|it| it.1 == Format::Toml);
         let mut files = Vec::new();
         for (file, _) in toml {

@@ -68,7 +68,7 @@ pub fn flags() -> FlagSet {
         "Read and write the key-value store",
         "Reads and writes keys. The agent's kv setting selects the key space: the store, which \
          every member can write even during a partition, or the consistent keys, which the voters \
-         replicate. The default is the store, but 'thane init -voters' selects the consistent \
+         replicate. The default is the store, but 'thane init -voters' and -dev select the consistent \
          keys. Without a command, shows the status.",
     )))))
     .example("thane kv put config/color blue")
@@ -267,7 +267,9 @@ fn put(parsed: &Parsed, _output: &mut Output) -> CommandResult {
     let expects = match (parsed.given(CAS), parsed.given(LOCAL_CAS)) {
         (None, None) => None,
         (Some(_), Some(_)) => {
-            return Err(Failure::Usage("-cas and -local-cas cannot be used together."));
+            return Err(Failure::Usage(
+                "-cas and -local-cas cannot be used together.",
+            ));
         }
         (Some(text), None) | (None, Some(text)) => Some(text.parse().map_err(|_error| {
             Failure::with_hint(

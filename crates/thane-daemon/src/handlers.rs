@@ -28,7 +28,7 @@ mod lane;
 mod progress;
 mod topics;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +40,6 @@ use invoke::Payload;
 use lane::{Lane, Mark};
 use progress::Progress;
 use thane::CollectExt;
-use thane::access::{Kind, Level, Principal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -48,6 +47,7 @@ use crate::events::event::AgentEvent;
 use crate::events::filter::EventFilter;
 use crate::events::hub::{News, Subscriber, Timing};
 use crate::faults;
+use crate::handler_list::HandlerList;
 use crate::operations::Agent;
 
 /// A pseudo-filter that gives a handler a separate lane, so that it waits for no other handler.
@@ -68,24 +68,6 @@ pub(crate) struct HandlerSpec {
     own_lane: bool,
     payload: Payload,
     timing: Timing,
-}
-
-/// How much a caller may see of the handlers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Detail {
-    Names,
-    /// Their scripts and the scripts' output.
-    Scripts,
-}
-
-impl Detail {
-    pub(crate) fn for_principal(principal: &Principal, agent: &str) -> Self {
-        if principal.may(Kind::Agent, agent, Level::Write) {
-            Self::Scripts
-        } else {
-            Self::Names
-        }
-    }
 }
 
 /// The error for a handler with an invalid filter.
@@ -171,18 +153,15 @@ impl HandlerSpec {
             .collect_set()
     }
 
-    /// Lists handlers for `stats`, by `TYPE:NAME`.
-    pub(crate) fn list(specs: &[Self], detail: Detail) -> BTreeMap<String, String> {
-        let mut listing = BTreeMap::new();
+    /// Lists these handlers for `stats`.
+    pub(crate) fn list(specs: &[Self]) -> HandlerList {
+        let mut list = HandlerList::default();
         for spec in specs {
-            let shown = match detail {
-                Detail::Names => &spec.name,
-                Detail::Scripts => &spec.script,
-            };
-            let filters = spec.filters.iter();
-            listing.extend(filters.map(|filter| (filter.listing(), shown.to_string())));
+            for filter in &spec.filters {
+                list.add(filter.listing(), &spec.name, &spec.script);
+            }
         }
-        listing
+        list
     }
 
     /// Whether the handler runs for keys or topics.
@@ -324,6 +303,7 @@ impl Subscriber for Handlers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::handler_list::Detail;
 
     #[test]
     fn the_first_equals_sign_ends_the_filters() {
@@ -422,8 +402,10 @@ mod tests {
     #[test]
     fn stats_list_each_filter() {
         let spec = HandlerSpec::parse("user,user:deploy=x", 1).unwrap();
-        let listing = |detail| Vec::from_iter(HandlerSpec::list(std::slice::from_ref(&spec), detail));
-        let entries = |shown: &str| ["user:", "user:deploy"].map(|it| (it.to_owned(), shown.to_owned()));
+        let list = HandlerSpec::list(&[spec]);
+        let listing = |detail| Vec::from_iter(list.show(detail));
+        let entries =
+            |shown: &str| ["user:", "user:deploy"].map(|it| (it.to_owned(), shown.to_owned()));
         assert_eq!(listing(Detail::Scripts), entries("x"));
         assert_eq!(listing(Detail::Names), entries("user,user:deploy#1"));
     }

@@ -20,6 +20,7 @@ mod connection_limiter;
 mod drop_counters;
 pub mod events;
 mod faults;
+mod handler_list;
 mod handlers;
 mod history;
 mod http;

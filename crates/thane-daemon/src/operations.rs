@@ -158,7 +158,7 @@ pub(crate) mod testing {
         Arc::new(Agent::new(
             node,
             Log::new(LogLevel::Err, Console::stdout().unwrap()),
-            [].into(),
+            crate::handler_list::HandlerList::default(),
         ))
     }
 }

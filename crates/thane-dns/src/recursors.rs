@@ -4,7 +4,7 @@ mod health;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use domain::base::iana::{Rcode, Rtype};
@@ -37,7 +37,7 @@ const ADDRESSES_MAX: usize = 16;
 /// The recursors, in the configured order.
 #[derive(Debug)]
 pub(crate) struct Recursors {
-    servers: Vec<Recursor>,
+    servers: Vec<Arc<Recursor>>,
     forwarded_packets: Semaphore,
     forwarded_streams: Semaphore,
     host_lookups: Semaphore,
@@ -53,7 +53,7 @@ impl Recursors {
     pub(crate) fn new(servers: &[SocketAddr]) -> Self {
         let servers = servers.iter().map(|&addr| {
             let health = Mutex::default();
-            Recursor { addr, health }
+            Arc::new(Recursor { addr, health })
         });
         Self {
             servers: servers.collect(),
@@ -67,7 +67,7 @@ impl Recursors {
         self.servers.is_empty()
     }
 
-    pub(crate) fn servers(&self) -> &[Recursor] {
+    pub(crate) fn servers(&self) -> &[Arc<Recursor>] {
         &self.servers
     }
 
@@ -85,7 +85,7 @@ impl Recursors {
         };
         let _permit = places.try_acquire().ok()?;
         let now = Instant::now();
-        let is_silent = |server: &Recursor| lock(&server.health).is_silent(now);
+        let is_silent = |server: &Arc<Recursor>| lock(&server.health).is_silent(now);
         // A head start only makes sense if another server may respond instead.
         let patience = if self.servers.iter().all(is_silent) {
             Patience::Full

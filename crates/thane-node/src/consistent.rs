@@ -29,7 +29,6 @@
 mod acquire;
 mod contender;
 mod deletions;
-mod deletions;
 mod election;
 mod ended;
 mod follow;
@@ -47,6 +46,7 @@ mod replica;
 mod restore;
 mod scopes;
 mod unchanged;
+mod versioned_deletes;
 mod view;
 mod writes;
 

@@ -36,10 +36,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::Config;
 #[doc(hidden)]
 pub use thane_core::kv::Update;
 pub use thane_core::kv::command::{Action, Edit, Status};
-use thane_core::Config;
 use thane_core::kv::command::{KvAnswer, KvCommand, OnDisk};
 pub use thane_core::kv::{Entry, Kind, SET_ASIDE_PREFIX, Value, limits};
 use thane_core::kv::{NUMBER, SHARED_NUMBER, SYSTEM_NUMBER, View};
@@ -432,9 +432,10 @@ impl Kv {
                     Action::Delete | Action::Remove(_) | Action::RemoveField(_)
                 )
         };
-        if matches!(self.which, Which::Own) && edits.iter().any(needs_entry) {
-            // The store stays writable even if loading takes too long.
-            _ = self.loaded().await;
+        let is_own = matches!(self.which, Which::Own) && self.store().is_enabled;
+        if is_own && edits.iter().any(needs_entry) {
+            let loaded = self.loaded().await;
+            loaded.map_err(|error| self.node.layer_error(error))?;
         }
         let (number, sums) = self.apply(edits).await?;
         self.persisted(number).await?;

@@ -77,10 +77,10 @@ pub mod memory;
 mod node;
 #[doc(hidden)]
 pub mod notice_limit;
-mod recorded_node;
 #[cfg(feature = "layers")]
 #[doc(hidden)]
 pub mod presence;
+mod recorded_node;
 mod recorder;
 mod resolve;
 mod secure;

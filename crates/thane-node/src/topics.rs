@@ -35,12 +35,13 @@ mod pressure;
 mod voter_check;
 mod voters;
 
-use std::task::{Context, Poll, Waker};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::ErrorKind;
 #[doc(hidden)]
 #[deprecated(note = "renamed to Delivery")]
 pub use thane_core::topics::Delivery as Item;
@@ -56,7 +57,6 @@ pub use thane_core::topics::command::ORIGINAL_NAME;
 #[deprecated(note = "renamed to StartAt")]
 pub use thane_core::topics::command::StartAt as From;
 pub use thane_core::topics::command::{Cursor, Moved, OVERLAP, StartAt, Summary};
-use thane_core::ErrorKind;
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
 pub use thane_core::topics::keys::{MemberKey, PublicKey, Trust};
 pub use thane_core::topics::settings::{
@@ -69,9 +69,9 @@ pub use thane_core::topics::{
 use thane_core::topics::{NUMBER, RebuildCommand, View};
 use thane_core::{Answer, CommandError, Input};
 use thane_wire::CollectExt;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::task::coop::unconstrained;
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 use self::notifications::{Notifications, Notifier};

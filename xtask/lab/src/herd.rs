@@ -313,6 +313,7 @@ impl Herd {
         let mut command = self.place.command(agent, &program, true);
         command
             .arg("agent")
+            .args(crate::process::trusting_flags(&program))
             .arg(format!("-node={}", name(agent)))
             .arg(format!("-bind={ip}"));
         command.arg(format!("-rpc-addr={}:7373", self.place.rpc(agent)));

@@ -30,7 +30,13 @@ impl Installation {
             "label namespace {namespace} pod-security.kubernetes.io/enforce=restricted"
         ))?;
         this.store_secret(files)?;
-        this.apply_chart(chart, &format!("{VALUES},{values}"))?;
+        let values = format!("{VALUES},{values}");
+        // The chart of 0.1.4 does not know the value that `apply` adds.
+        if chart == CHART {
+            this.apply(&values)?;
+        } else {
+            this.apply_chart(chart, &values)?;
+        }
         Ok(this)
     }
 

@@ -279,9 +279,9 @@ fn named(line: &str, case: &Behaviour) -> String {
 /// only if it sleeps for more than the one-second threshold, and was also slow in the recording.
 fn is_by_luck(line: &str, case: &Behaviour) -> bool {
     let is_certain = || {
-        case.log
-            .iter()
-            .any(|it| [it.clone(), named(it, case)].iter().any(|it| it == line) && !it.contains("sleep 1"))
+        case.log.iter().any(|it| {
+            [it.clone(), named(it, case)].iter().any(|it| it == line) && !it.contains("sleep 1")
+        })
     };
     line.contains("slow, execution exceeding") && !is_certain()
 }

@@ -100,7 +100,8 @@ fn members_are_passed_as_lines_and_a_failing_script_is_logged() {
         file.wait_for("alpha"),
         "alpha\t127.0.0.1\tweb\tdc=east,role=web\n"
     );
-    let output = agent.wait_for("[ERR] agent: Error invoking script 'member-join#1': exit status 7");
+    let output =
+        agent.wait_for("[ERR] agent: Error invoking script 'member-join#1': exit status 7");
     assert!(!output.contains("cat >>"), "{output}");
 }
 

@@ -152,6 +152,18 @@ fn an_export_round_trips_through_import() {
     assert!(text.contains("Line 1 was imported."), "{text}");
 }
 
+#[test]
+fn consuls_entries_need_neither_flags_nor_a_value() {
+    let (file, a) = (Scratch::new(), agent("a", None, &[]));
+    let entries = r#"[{"key": "shop/"}, {"key": "shop/color", "value": "Ymx1ZQ=="}]"#;
+    fs::write(file.path(), entries).unwrap();
+    assert_eq!(
+        kv(&a, &["import", &file.path()]),
+        done("Imported 2 keys.\n")
+    );
+    assert_eq!(kv(&a, &["get", "shop/color"]), done("blue\n"));
+}
+
 /// The largest keys that the store accepts need more than one request.
 #[test]
 fn an_export_of_large_keys_is_imported() {

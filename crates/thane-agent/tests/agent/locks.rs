@@ -100,6 +100,16 @@ fn a_command_that_loses_its_lock_is_terminated_and_then_killed() {
 }
 
 #[test]
+fn a_lost_lock_is_a_failure_even_if_the_command_succeeds() {
+    let folders = Folders::new();
+    let mut a = voter(&folders);
+    let (mut holder, _) = hold(&a, "trap 'exit 0' TERM");
+    let _input = holder.stdin.take();
+    a.kill();
+    assert_eq!(holder.wait().unwrap().code(), Some(1));
+}
+
+#[test]
 fn the_children_of_a_script_end_with_its_lock() {
     let folders = Folders::new();
     let mut a = voter(&folders);

@@ -65,6 +65,7 @@ mod own_network;
 #[cfg(target_os = "linux")]
 mod package;
 mod pipelining;
+mod plain;
 mod prepared_queries;
 mod queries;
 mod recorded;

@@ -84,6 +84,23 @@ fn until_web_is(agent: &Agent, state: &str) {
 }
 
 #[test]
+fn a_server_that_survives_sigquit_is_listed_again() {
+    let a = with_services();
+    let script = format!("trap 'echo dump; again=1' QUIT; echo started; {IDLE}");
+    let mut web = Wrapper::web(&a, "", &script);
+    assert_eq!(web.line(), "started");
+    for _ in 0..2 {
+        until_web_is(&a, "passing");
+        web.signal(Signal::QUIT);
+        assert_eq!(web.line(), "dump");
+    }
+    until_web_is(&a, "passing");
+    web.signal(Signal::TERM);
+    assert_eq!(web.wait().signal(), Some(Signal::TERM.as_raw()));
+    until_web_is(&a, GONE);
+}
+
+#[test]
 fn the_command_starts_before_its_agent_and_is_registered_later() {
     let directory = tempdir().unwrap();
     let address = format!("unix://{}/rpc", directory.path().display());

@@ -34,7 +34,7 @@ impl Agent {
     /// machine occasionally exceeds.
     pub(crate) fn command(flags: &[&str]) -> Command {
         let mut command = program();
-        command.arg("agent");
+        command.args(["agent", "-insecure", "-ephemeral"]);
         for (flag, default) in [("-bind", "127.0.0.1:0"), ("-rpc-addr", "127.0.0.1:0")] {
             if !flags.iter().any(|given| given.starts_with(flag)) {
                 command.arg(format!("{flag}={default}"));

@@ -9,9 +9,7 @@ use thane_term::output::{CommandResult, Failure, Output};
 
 use crate::connection::connect;
 use crate::operator::checkpoint::sign_if_due;
-use crate::signed_change::{
-    SignedChange, fetch, read_text, refuse, warn, with_operator_key,
-};
+use crate::signed_change::{SignedChange, fetch, read_text, refuse, warn, with_operator_key};
 
 thane_term::flags! {
     FORCE: bool = "force",
@@ -118,7 +116,8 @@ fn users<'a>(parsed: &Parsed, known: &'a Snapshot, name: &str) -> Result<Vec<&'a
     // Either clock may be ahead, so a token counts as expired only if both agree.
     let agent_time = super::token_clock(parsed)?.unwrap_or(SystemTime::UNIX_EPOCH);
     let now = agent_time.min(SystemTime::now());
-    let valid = known.tokens().filter(|token| !token.is_expired(now));
+    let tokens = known.tokens().map(AsRef::as_ref);
+    let valid = tokens.filter(|token: &&Token| !token.is_expired(now));
     let has_policy = |token: &&Token| token.policies.iter().any(|policy| policy == name);
     Ok(valid.filter(has_policy).collect())
 }

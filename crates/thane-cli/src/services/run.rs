@@ -262,7 +262,10 @@ impl Supervisor {
                 return Ending::of(status, self.stop);
             }
 
-            if let Some(received) = self.step(earliest([job.poll_timeout(now), self.survival.poll_timeout()])) {
+            if let Some(received) = self.step(earliest([
+                job.poll_timeout(now),
+                self.survival.poll_timeout(),
+            ])) {
                 self.handle_signal(&mut job, received);
             }
         }

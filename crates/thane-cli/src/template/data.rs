@@ -320,9 +320,7 @@ fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value,
             Err(warning) => _ = session.warnings.insert(warning.to_string()),
         }
     }
-    let what = format!(
-        "instances of '{name}', because it cannot read the service or their nodes"
-    );
+    let what = format!("instances of '{name}', because it cannot read the service or their nodes");
     let is_filtered = session.keys.client.is_filtered();
     session.check_access(is_filtered, instances.is_empty(), &what)?;
     Ok(Value::from_serialize(instances))

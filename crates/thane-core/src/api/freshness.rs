@@ -52,7 +52,7 @@ impl fmt::Display for Freshness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Stale { age } => write!(f, "stale for {} s", age.as_secs()),
-            Self::Loading | Self::Current => f.write_str(self.name()),
+            Self::Loading | Self::Current | Self::Disabled => f.write_str(self.name()),
         }
     }
 }

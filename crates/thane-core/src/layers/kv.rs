@@ -56,7 +56,6 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use thane_wire::Error;
 
-pub(crate) use self::persistence::is_write_row;
 use self::backup::BackupCommand;
 use self::command::KvCommand;
 use self::contents::Contents;
@@ -64,6 +63,7 @@ pub use self::counters::RESETS_PREFIX;
 pub use self::entry::{Entry, Value};
 use self::identity::Identity;
 pub(crate) use self::messages::Digests;
+pub(crate) use self::persistence::is_write_row;
 pub(crate) use self::persistence::{persisted_values, remove_all};
 pub use self::replica::PlantedBug;
 use self::replica::Replica;

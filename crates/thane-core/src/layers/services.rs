@@ -43,9 +43,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::Error;
 
-pub(crate) use self::persistence::is_registration_row;
 use self::command::ServicesCommand;
 use self::contents::Contents;
+pub(crate) use self::persistence::is_registration_row;
 pub(crate) use self::persistence::remove_external_records;
 use self::replica::Replica;
 pub use self::service_ports::PortTestResult;

@@ -63,7 +63,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::{Error, wire};
 
-pub(crate) use self::persistence::is_definition_row;
 use self::archive::Archive;
 use self::authority::Discovery;
 pub use self::batch::Sender;
@@ -91,6 +90,7 @@ pub use self::log_id::{stored_voter_list, voter_list_key};
 use self::messages::{Packet, Part, SyncMessage};
 use self::optimistic::EarlyBatches;
 use self::persistence::Persistence;
+pub(crate) use self::persistence::is_definition_row;
 #[doc(hidden)]
 pub use self::rebuild::RebuildCommand;
 use self::registry::{Definition, Registry};

@@ -31,11 +31,11 @@ use super::own_files::OwnFiles;
 use super::seeds::{Seeds, bracketed};
 use super::serving::ServingSettings;
 use super::tags_file::TagsFile;
-use crate::plain::Safeguards;
 use crate::base64_key;
 use crate::handlers::HandlerSpec;
 use crate::machine::Machine;
 use crate::metrics::MetricsConfig;
+use crate::plain::Safeguards;
 
 /// Minimum for the join retry interval and the broadcast timeout.
 const DURATION_MIN: Duration = Duration::from_secs(1);

@@ -1,15 +1,15 @@
 //! Starts an agent from its settings, in the same order as Serf.
 
-use std::path::Path;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use thane::presence;
 use thane::blocking::spawn_blocking;
 use thane::files::Claim;
+use thane::presence;
 use thane::task::boxed;
 use thane::{Events, Key, Node, StartError, Tags};
 use thane_order::Order;
@@ -19,23 +19,23 @@ use thane_term::{host, hostport};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::config::keys;
 use super::access::{AccessControl, issue_host_token};
 use super::banner::{self, Row};
+use super::config::keys;
 use super::file_limit::FileLimit;
 use super::serving::Serving;
 use super::settings::{Place, Settings};
 use super::{address, dev, keyring_file};
-use crate::plain::Safeguards;
 use crate::events::deliver_events;
 use crate::events::hub::Timing;
-use crate::handlers::Handling;
+use crate::handlers::{HandlerSpec, Handling};
 use crate::history::Recording;
 use crate::logging::{Console, Log};
 use crate::mdns::{self, MdnsConfig, MdnsHandle};
 use crate::metrics::Metrics;
 use crate::operations::Backend;
 use crate::operations::agent::{Agent, PROTOCOL_MAX, PersistTags, check_tags};
+use crate::plain::Safeguards;
 use crate::rpc_server::RpcServer;
 
 /// Slack added to the time that the node itself may need to leave.
@@ -91,7 +91,9 @@ pub(super) async fn start(
     let mut safeguards = settings.safeguards(place.ips());
     safeguards.is_plain &= !place.machine.is_simulated();
     let failed = |reason| anyhow!("Failed to start the {title}: {reason}");
-    settings.ensure_features_are_on(safeguards).map_err(failed)?;
+    settings
+        .ensure_features_are_on(safeguards)
+        .map_err(failed)?;
     let protocol = checked_protocol(settings.protocol);
     let (tags, tags_claim) =
         set_up(settings).map_err(|reason| anyhow!("Failed to setup the {title}: {reason}"))?;
@@ -119,7 +121,7 @@ pub(super) async fn start(
     let order = start_order(settings, &node, safeguards).map_err(failed);
     let order = or_shut_down(&node, order).await?;
     metrics.report_access(&access.authorizer);
-    let mut agent = Agent::new(node, log.clone(), settings.handlers.clone());
+    let mut agent = Agent::new(node, log.clone(), HandlerSpec::list(&settings.handlers));
     agent.protocol = protocol.ok().flatten().unwrap_or(PROTOCOL_MAX);
     agent.persist_tags = settings
         .tags_file
@@ -216,7 +218,11 @@ async fn or_shut_down<T>(node: &Node, result: anyhow::Result<T>) -> anyhow::Resu
 }
 
 /// Starts the total order layer, if this agent is a voter or can become one.
-fn start_order(settings: &Settings, node: &Node, safeguards: Safeguards) -> anyhow::Result<Option<Order>> {
+fn start_order(
+    settings: &Settings,
+    node: &Node,
+    safeguards: Safeguards,
+) -> anyhow::Result<Option<Order>> {
     let (voters, groups): &(Vec<String>, u32) = &settings.order;
     if settings.tuning.disable_topics || safeguards.is_plain {
         return if voters.is_empty() {

@@ -26,7 +26,7 @@ use super::settings::Settings;
 use super::signals::{self, Caught, Held, Signals};
 use super::start::{Running, discover, start};
 use super::{config, operator_keys, preflight, serving, validation};
-use crate::handlers::Detail;
+use crate::handler_list::Detail;
 use crate::handlers::reap_orphans;
 use crate::logging::{Console, Log, LogLevel, SyslogSink};
 use crate::metrics::Metrics;

@@ -140,7 +140,8 @@ fn examine(settings: anyhow::Result<Settings>, scope: Scope) -> Findings {
         // Only a warning, because the agent may get -insecure or -encrypt as a flag.
         let safeguards = settings.safeguards(gossip_listener(&settings).map(|addr| addr.ip()));
         let refusal = message(settings.ensure_features_are_on(safeguards));
-        warnings.extend(refusal.map(|it| format!("Warning: without further flags, the agent {it}")));
+        warnings
+            .extend(refusal.map(|it| format!("Warning: without further flags, the agent {it}")));
         settings
             .identity
             .check_signer(&settings.operator_keys, &mut warnings, &mut errors);

@@ -69,7 +69,7 @@ impl Handling {
         let successor = Arc::new(self.handlers.replace(specs, limit, agent, &mut self.lanes));
         let former = std::mem::replace(&mut self.handlers, Arc::clone(&successor));
         agent.hub.succeed(former, successor);
-        agent.list_handlers(specs.to_vec());
+        agent.list_handlers(HandlerSpec::list(specs));
         self.subscribe(specs, agent);
     }
 

@@ -19,9 +19,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, error, warn};
 
-use super::handler::Handler;
 use super::children;
 use super::group::Group;
+use super::handler::Handler;
 use crate::events::event::{AgentEvent, respond};
 use crate::events::topics::TopicMessage;
 use crate::faults;

@@ -363,13 +363,7 @@ impl Runner {
         *lock(&self.load.running) = Some(Arc::clone(script));
         let start = Instant::now();
         let ended = {
-            let run = invoke::run(
-                handler,
-                event,
-                self.node.name(),
-                &own_tags,
-                limit,
-            );
+            let run = invoke::run(handler, event, self.node.name(), &own_tags, limit);
             let too_late = out_of_new_time(self.limit.clone());
             tokio::pin!(run, too_late);
             let mut looks = interval_at((start + NOTICE_INTERVAL).into(), NOTICE_INTERVAL);

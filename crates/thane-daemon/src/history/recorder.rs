@@ -570,7 +570,9 @@ impl Recorder {
             Some(Freshness::Current) => true,
             Some(Freshness::Stale { .. }) => self.has_replica,
             // A partial replica never replays anything.
-            Some(Freshness::Loading) | None => node.loaded_consistent_parts().is_some(),
+            Some(Freshness::Loading | Freshness::Disabled) | None => {
+                node.loaded_consistent_parts().is_some()
+            }
         };
         if let Some(leader) = node.last_known_leader() {
             self.record_if_new(Kind::Leader, &Subject::member(&leader), now);

@@ -6,6 +6,7 @@ use thane::{Error, Status};
 use thane_api::documents::keyring::KeyringReport;
 use thane_api::documents::topics::MemberKeyEntry;
 use thane_http::openapi::schema::{base64, boolean, list, named, object};
+use thane_wire::rpc::CheckKeyChange;
 use thane_wire::rpc::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 
 use super::openapi::{BYTES, common};
@@ -38,7 +39,7 @@ pub(super) fn routes(api: &mut Routes) {
     .rpc("use-key force-key-change check-key-change")
     .with(guarded_change);
     api.delete("/keyring", "Remove an encryption key", remove)
-        .rpc("remove-key force-key-change")
+        .rpc("remove-key force-key-change check-key-change")
         .with(guarded_change);
 
     api.group(
@@ -94,9 +95,11 @@ fn keyring_change(route: &mut Route) {
 }
 
 fn guarded_change(route: &mut Route) {
-    route
-        .with(keyring_change)
-        .query("force", boolean(), "Deprecated: it has no effect.");
+    route.with(keyring_change).query(
+        "force",
+        boolean(),
+        "Proceed even if members are down, which may lock them out.",
+    );
 }
 
 /// Lists the gossip keys. If some members did not respond, the document reports that.
@@ -114,11 +117,22 @@ async fn install(mut caller: Caller, request: Request) -> Reply {
 }
 
 async fn make_primary(mut caller: Caller, request: Request) -> Reply {
-    change(&mut caller, KeyRequest::Use(&the_key(&request)?)).await
+    let key = the_key(&request)?;
+    ensure_all_are_present(&mut caller, &request).await?;
+    change(&mut caller, KeyRequest::Use(&key)).await
 }
 
 async fn remove(mut caller: Caller, request: Request) -> Reply {
-    change(&mut caller, KeyRequest::Remove(&the_key(&request)?)).await
+    let key = the_key(&request)?;
+    ensure_all_are_present(&mut caller, &request).await?;
+    change(&mut caller, KeyRequest::Remove(&key)).await
+}
+
+async fn ensure_all_are_present(caller: &mut Caller, request: &Request) -> Result<(), Error> {
+    if request.flag("force")? {
+        return Ok(());
+    }
+    caller.call(CheckKeyChange).await
 }
 
 #[derive(Deserialize)]

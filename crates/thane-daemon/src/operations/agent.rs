@@ -29,12 +29,12 @@ pub(crate) use self::operations::{
     ChangeTags, Join, Leave, ReadMetrics, ReadStats, ReadStatsAfterJoin, ReadTags,
 };
 use super::identity::Roster;
-use crate::plain::Safeguards;
-use crate::handlers::{Detail, HandlerSpec};
 use crate::events::hub::Hub;
+use crate::handler_list::{Detail, HandlerList};
 use crate::history::Journal;
 use crate::logging::Log;
 use crate::metrics::Metrics;
+use crate::plain::Safeguards;
 
 /// Maximum size in bytes of a node's metadata, which holds its encoded tags.
 const TAGS_BYTES_MAX: usize = thane_wire::limits::META_BYTES_MAX;
@@ -73,7 +73,7 @@ pub(crate) struct Agent {
     /// Distributes the agent's events.
     pub(crate) hub: Arc<Hub>,
     /// The handler scripts by event, for the stats.
-    handlers: Mutex<Vec<HandlerSpec>>,
+    handlers: Mutex<HandlerList>,
     pub(crate) safeguards: Safeguards,
     /// `None` in tests.
     pub(crate) metrics: Option<Metrics>,
@@ -143,7 +143,7 @@ pub(crate) enum Leaving {
 }
 
 impl Agent {
-    pub(crate) fn new(node: Node, log: Log, handlers: Vec<HandlerSpec>) -> Self {
+    pub(crate) fn new(node: Node, log: Log, handlers: HandlerList) -> Self {
         let (reloads, reload_requests) = mpsc::channel(1);
         node.drop_abandoned_writes();
         Self {
@@ -198,7 +198,7 @@ impl Agent {
     }
 
     /// Replaces the handlers listed in the stats.
-    pub(crate) fn list_handlers(&self, handlers: Vec<HandlerSpec>) {
+    pub(crate) fn list_handlers(&self, handlers: HandlerList) {
         *lock(&self.handlers) = handlers;
     }
 
@@ -452,7 +452,7 @@ impl Agent {
     /// Stats, and `serf.go`, Stats.)
     pub(crate) async fn stats(&self, detail: Detail) -> rpc::Stats {
         let node = self.node.stats().await;
-        let handlers = HandlerSpec::list(&lock(&self.handlers), detail);
+        let handlers = lock(&self.handlers).show(detail);
         let mut serf = section([
             ("members", node.members.to_string()),
             ("failed", node.failed.to_string()),

@@ -62,7 +62,7 @@ impl Operation for ReadConsistentKeys {
         let parts = [part(&self.prefix, self.is_whole)];
         let kv = cx.read_parts(&parts, self.consistency()).await?;
         if self.is_whole {
-            return Ok(kv.get(&self.prefix).iter().map(key).collect());
+            return Ok(kv.get_stale(&self.prefix).iter().map(key).collect());
         }
         let after = Some(self.after.as_str()).filter(|after| !after.is_empty());
         let mut room = PAGE_BYTES;
@@ -166,7 +166,10 @@ impl Operation for DeleteConsistentKey {
         let Self { key, expects } = self;
         // With a version, a missing key is a conflict.
         let read = matches!(expects, None | Some(0)).then(|| Step::Get(Arc::clone(&key)));
-        let steps = read.into_iter().chain([Step::Delete { key, expects }]).collect();
+        let steps = read
+            .into_iter()
+            .chain([Step::Delete { key, expects }])
+            .collect();
         match cx.consistent_kv().await?.transact(steps).await {
             Ok(_) => Ok(true),
             Err(error) if error.refusal() == Some(Why::Missing) => Ok(false),

@@ -17,7 +17,6 @@ mod survey;
 
 use thane::Error;
 use thane::access::{Kind, Level};
-use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::doctor::{self, Report, WireForm};
 use thane_wire::rpc::{Diagnose, Explanation, OrderVoter, Stats};
 
@@ -35,7 +34,7 @@ pub(crate) use self::survey::{
 use super::explain::explain;
 use super::{Backend, Context, Operation, View, order};
 use crate::events::event::rpc_member;
-use crate::handlers::Detail;
+use crate::handler_list::Detail;
 
 impl Operation for Diagnose {
     type Output = Stats;

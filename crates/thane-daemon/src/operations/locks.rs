@@ -284,7 +284,9 @@ impl Operation for TakeLock {
                 holder: Vec::new(),
             }),
             Err(ConsistentError::TimedOut(_)) => {
-                let holder = kv.get(&key).map_or_default(|pair| pair.value.to_vec());
+                let holder = kv
+                    .get_stale(&key)
+                    .map_or_default(|pair| pair.value.to_vec());
                 Ok(LockTaken { fence: 0, holder })
             }
             Err(error) => Err(doubtful_if_stopped(error)),
@@ -335,7 +337,7 @@ impl Operation for HoldLock<'_> {
             result => result?,
         };
         let holder = kv
-            .get(&key)
+            .get_stale(&key)
             .and_then(|pair| pair.holder)
             .filter(|holder| holder.fence == lock.fence());
         Ok((lock, holder.ok_or_else(|| lock_held(self.name))?.session))

@@ -22,6 +22,8 @@ enum Manner {
     Answers(u8),
     Fails(Rcode),
     Silent,
+    /// Like `Answers(1)`, but ignores names that contain `flaky`.
+    Flaky,
 }
 
 /// A mock recursor on loopback, which stops on drop.
@@ -62,11 +64,13 @@ impl Recursor {
 }
 
 fn reply(question: &[u8], manner: Manner, bytes_max: usize) -> Option<Vec<u8>> {
+    let is_flaky = question.windows(5).any(|it| it == b"flaky");
     let question = Message::from_slice(question).unwrap();
     let (rcode, count) = match manner {
         Manner::Answers(count) => (Rcode::NOERROR, count),
         Manner::Fails(rcode) => (rcode, 0),
-        Manner::Silent => return None,
+        Manner::Flaky if !is_flaky => (Rcode::NOERROR, 1),
+        Manner::Silent | Manner::Flaky => return None,
     };
     let mut message = MessageBuilder::new_vec()
         .start_answer(question, rcode)
@@ -159,6 +163,20 @@ async fn a_silent_recursor_is_reported_and_no_longer_delays_lookups() {
     tokio::time::timeout(Duration::from_secs(60), lookups)
         .await
         .unwrap();
+}
+
+#[tokio::test]
+async fn the_first_recursor_is_still_asked_after_it_has_lost_lookups() {
+    let (settings, _recursors) =
+        with_recursors(&[Manner::Flaky, Manner::Fails(Rcode::NXDOMAIN)]).await;
+    let (_node, server) = start(settings, Vec::new()).await;
+    for (name, rcode) in [
+        ("flaky.example.com", "NXDOMAIN"),
+        ("flaky.example.com", "NXDOMAIN"),
+        ("db.corp.test", "NOERROR"),
+    ] {
+        assert_eq!(ask(server.addr(), name, Rtype::A).await.rcode, rcode);
+    }
 }
 
 #[tokio::test]

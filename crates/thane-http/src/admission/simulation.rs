@@ -213,7 +213,7 @@ impl Clients {
 
 /// Checks the promises that hold under any load.
 fn check_order(seed: u64, kv: &ConsistentKv, writes: &[Write]) {
-    let revision = |write: &Write| kv.get(&write.key).map(|pair| pair.modified);
+    let revision = |write: &Write| kv.get_stale(&write.key).map(|pair| pair.modified);
     for write in writes {
         match write.status {
             Some(StatusCode::OK) => assert!(revision(write).is_some(), "seed {seed}: {write:?}"),
@@ -332,10 +332,10 @@ fn a_release_in_any_form_waits_its_turn_and_outlives_its_client() {
         writes.join_all().await;
         cluster.kv.put("final", "").await.unwrap();
 
-        let revision = |key: &str| cluster.kv.get(key).map(|pair| pair.modified);
+        let revision = |key: &str| cluster.kv.get_stale(key).map(|pair| pair.modified);
         let last_write = (0..30).filter_map(|it| revision(&it.to_string())).max();
         for key in ["one", "two"] {
-            let lock = cluster.kv.get(key).unwrap();
+            let lock = cluster.kv.get_stale(key).unwrap();
             assert_eq!(lock.holder, None);
             assert!(
                 Some(lock.modified) > last_write,

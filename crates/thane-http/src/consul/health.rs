@@ -301,11 +301,12 @@ impl StateQuery<'_> {
                 .filter(|instance| self.principal.sees_instance(instance))
                 .filter(|instance| instance.service.checks.iter().any(is_wanted));
             for instance in instances {
-                let checks = instance
-                    .service
-                    .checks
-                    .iter()
-                    .zip(of_service(index, instance, self.principal));
+                let checks =
+                    instance
+                        .service
+                        .checks
+                        .iter()
+                        .zip(of_service(index, instance, self.principal));
                 found.extend(
                     checks
                         .filter(|(check, _)| is_wanted(check))

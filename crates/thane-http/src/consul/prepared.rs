@@ -190,9 +190,9 @@ async fn respond(
         )
     };
     let response = blocking::respond(params, changes.map(QueryChanges), || {
-            std::future::ready(evaluate())
-        })
-        .await?;
+        std::future::ready(evaluate())
+    })
+    .await?;
     with_age(params, response, services.catalog().freshness())
 }
 
@@ -312,5 +312,9 @@ fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
 fn unblockable(api: &Api, params: &Params, body: &impl Serialize) -> Reply {
     let mut response = blocking::json(body)?;
     blocking::add_index(response.headers_mut(), 1);
-    with_age(params, response, api.node().services().catalog().freshness())
+    with_age(
+        params,
+        response,
+        api.node().services().catalog().freshness(),
+    )
 }

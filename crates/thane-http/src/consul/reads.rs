@@ -6,9 +6,9 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-use thane::{Error, Freshness};
 use thane::access::Principal;
-use thane::services::{Catalog, Index, Instance, Subject};
+use thane::services::{Index, Instance, Subject};
+use thane::{Error, Freshness};
 
 use super::blocking::{self, Answer, Changes};
 use super::cache::Cache;

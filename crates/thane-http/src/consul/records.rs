@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_json::{Map, Value};
-use thane::access::{Kind, Level, Principal};
 use thane::CollectExt;
+use thane::access::{Kind, Level, Principal};
 use thane::services::external::ExternalNode;
 use thane::services::prepared::Match;
 use thane::services::{
@@ -353,7 +353,12 @@ impl<'a> CheckEntry<'a> {
             .map(|entry| entry.with_definition(catalog, node, reader))
     }
 
-    fn with_definition(mut self, catalog: &Index, node: &catalog::Node, reader: &Principal) -> Self {
+    fn with_definition(
+        mut self,
+        catalog: &Index,
+        node: &catalog::Node,
+        reader: &Principal,
+    ) -> Self {
         if let Some(definition) = catalog.check_definition(node, self.id) {
             self.definition = serde_json::from_str(definition).unwrap_or_default();
             if !reader.may(Kind::Node, &node.name, Level::Write) {
@@ -382,7 +387,12 @@ pub(crate) struct HealthEntry<'a> {
 }
 
 impl<'a> HealthEntry<'a> {
-    pub(crate) fn new(catalog: &'a Index, instance: &'a Instance, datacenter: &'a str, reader: &'a Principal) -> Self {
+    pub(crate) fn new(
+        catalog: &'a Index,
+        instance: &'a Instance,
+        datacenter: &'a str,
+        reader: &'a Principal,
+    ) -> Self {
         Self {
             node: NodeEntry::new(catalog, &instance.node, datacenter),
             service: ServiceEntry::listed(instance),

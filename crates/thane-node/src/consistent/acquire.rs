@@ -225,7 +225,7 @@ impl Drop for Attempt<'_> {
             // that is still in flight is ordered before this deletion.
             let is_in_flight = joined.is_none() && delay.is_zero();
             if is_in_flight
-                || joined.is_some() && kv.get(&key).map(|entry| entry.modified) == joined
+                || joined.is_some() && kv.get_stale(&key).map(|entry| entry.modified) == joined
             {
                 // If this fails, the entry expires with its session, or the next waiter removes it.
                 _ = kv

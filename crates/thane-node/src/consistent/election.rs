@@ -62,7 +62,12 @@ impl Election {
         let parts = [Part::Key(Arc::clone(&key))];
         let kv = node.consistent_parts(&parts, Usage::Client).await?;
         let changes = kv.changes(Scope::Key(key.to_string()));
-        Ok(Self { kv, key, changes, was_current: true })
+        Ok(Self {
+            kv,
+            key,
+            changes,
+            was_current: true,
+        })
     }
 
     /// Waits until this process becomes the leader. It remains the leader until the returned lock

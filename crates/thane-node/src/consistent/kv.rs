@@ -9,10 +9,10 @@ use thane_core::consistent::{
 };
 use thane_core::{CommandError, Freshness};
 
-use super::deletions;
 use super::follow::Replicas;
 use super::partial::Hold;
 use super::unchanged::{self, Reduced};
+use super::versioned_deletes;
 use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope, Usage, handover, writes};
 use crate::node::Node;
 use crate::topics::Ticket;
@@ -28,8 +28,7 @@ use crate::topics::Ticket;
 /// let written = kv.put("config/limit", "100").await?;
 /// // Succeeds only if the key has not been written since.
 /// kv.put_if("config/limit", "200", written.modified).await?;
-/// kv.catch_up().await?;
-/// assert_eq!(kv.get("config/limit").expect("the key exists").value, "200");
+/// assert_eq!(kv.get("config/limit").await?.expect("the key exists").value, "200");
 /// # Ok(())
 /// # }
 /// ```
@@ -179,7 +178,7 @@ impl ConsistentKv {
     ///
     /// # Errors
     /// See [`ConsistentKv::catch_up`].
-    pub async fn get_NEW(&self, key: &str) -> Result<Option<Pair>, ConsistentError> {
+    pub async fn get(&self, key: &str) -> Result<Option<Pair>, ConsistentError> {
         self.catch_up().await?;
         Ok(self.get_stale(key))
     }
@@ -188,15 +187,10 @@ impl ConsistentKv {
     ///
     /// # Errors
     /// See [`ConsistentKv::catch_up`].
-    pub async fn list_NEW(&self, prefix: &str) -> Result<Vec<Pair>, ConsistentError> {
+    pub async fn list(&self, prefix: &str) -> Result<Vec<Pair>, ConsistentError> {
         self.catch_up().await?;
         Ok(self.list_stale(prefix))
     }
-
-    #[deprecated = "RENAME"]
-    pub fn get(&self, key: &str) -> Option<Pair> { self.get_stale(key) }
-    #[deprecated = "RENAME"]
-    pub fn list(&self, key: &str) -> Vec<Pair> { self.list_stale(key) }
 
     /// Reads a key from this member's replica, without contacting the voters. It can miss writes.
     pub fn get_stale(&self, key: &str) -> Option<Pair> {
@@ -317,10 +311,10 @@ impl ConsistentKv {
     /// # Errors
     /// See [`ConsistentKv::put`].
     pub async fn transact(&self, steps: Vec<Step>) -> Result<Vec<Pair>, ConsistentError> {
-        if !steps.iter().any(deletions::is_versioned) {
+        if !steps.iter().any(versioned_deletes::is_versioned) {
             return self.transact_with(steps, IdenticalCas::Writes).await;
         }
-        let (steps, checks) = deletions::add_checks(steps);
+        let (steps, checks) = versioned_deletes::add_checks(steps);
         let result = Box::pin(self.transact_with(steps, IdenticalCas::Writes)).await;
         result.map_err(|error| checks.attribute(error))
     }
@@ -387,7 +381,7 @@ impl ConsistentKv {
         let needs_more = |store: &ConsistentStore| {
             needs_keys(store, steps) || Reduced::of(store, steps, IdenticalCas::Writes).is_some()
         };
-        let needs_checks = steps.iter().any(deletions::is_versioned);
+        let needs_checks = steps.iter().any(versioned_deletes::is_versioned);
         if needs_checks || handover::forges_claim(steps) || self.read(needs_more) {
             return None;
         }

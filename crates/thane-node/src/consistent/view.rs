@@ -407,7 +407,7 @@ impl View {
         let phase = match follower.freshness(now) {
             _ if follower.is_idle() => Phase::Idle,
             Freshness::Loading if follower.is_voter_too_old() => Phase::Refused,
-            Freshness::Loading => Phase::Loading,
+            Freshness::Loading | Freshness::Disabled => Phase::Loading,
             Freshness::Current => Phase::Current,
             Freshness::Stale { .. } => Phase::Stale,
         };

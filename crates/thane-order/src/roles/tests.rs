@@ -131,7 +131,7 @@ async fn consistent_keys_need_the_role_locks() {
         assert_eq!(pair.refuses(restore).await, is_refused, "{role:?}");
         if !is_refused {
             let kv = pair.member.consistent_kv().await.unwrap();
-            assert_eq!(kv.get("secret").unwrap().value, "sesame");
+            assert_eq!(kv.get_stale("secret").unwrap().value, "sesame");
             kv.put("secret", "changed").await.unwrap();
         }
         // Every role may publish to an ordered topic.

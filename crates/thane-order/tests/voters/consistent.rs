@@ -149,7 +149,7 @@ async fn a_holder_learns_that_its_key_was_deleted_or_its_session_ended() {
             .unwrap();
         assert!(!lock.is_lost());
         if ends_session {
-            kv.end_session(kv.get(&key).unwrap().holder.unwrap().session)
+            kv.end_session(kv.get_stale(&key).unwrap().holder.unwrap().session)
                 .await
                 .unwrap();
         } else {
@@ -235,7 +235,7 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
     let [a, b, c] = three(&net, &settings).await;
     let kv = c.node.consistent_kv().await.unwrap();
     kv.catch_up().await.unwrap();
-    assert_eq!(kv.get("config"), Some(second));
+    assert_eq!(kv.get_stale("config"), Some(second));
     // A compacted log leaves only a snapshot, both for a new voter and for a following member.
     for number in 0..300 {
         kv.put("count", number.to_string()).await.unwrap();
@@ -250,8 +250,8 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
     for node in [&d.node, &e] {
         let kv = node.consistent_kv().await.unwrap();
         kv.catch_up().await.unwrap();
-        assert_eq!(kv.get("count").unwrap().value, "299");
-        assert!((0..5).all(|index| kv.get(&format!("long/{index}")).unwrap().value == long));
+        assert_eq!(kv.get_stale("count").unwrap().value, "299");
+        assert!((0..5).all(|index| kv.get_stale(&format!("long/{index}")).unwrap().value == long));
     }
     e.shutdown().await;
     for member in [a, b, c, d] {
@@ -397,7 +397,7 @@ async fn a_large_transaction_reaches_every_replica_and_an_earlier_release_gets_a
     for member in &members {
         let kv = member.node.consistent_kv().await.unwrap();
         kv.catch_up().await.unwrap();
-        assert_eq!(kv.list("large/").len(), limits::LARGE_STEPS_MAX);
+        assert_eq!(kv.list_stale("large/").len(), limits::LARGE_STEPS_MAX);
     }
     let response = poll(before).await;
     assert!(
@@ -445,12 +445,16 @@ async fn nobody_writes_to_consistent_keys_by_hand() {
     assert!(a.node.delete_topic(KEYS).await.is_err());
     let kv = a.node.consistent_kv().await.unwrap();
     assert_eq!(
-        kv.get(&lock_key("backup")).unwrap().holder.unwrap().fence,
+        kv.get_stale(&lock_key("backup"))
+            .unwrap()
+            .holder
+            .unwrap()
+            .fence,
         lock.fence()
     );
     drop(lock);
     until("the end of a lock that was dropped", async || {
-        kv.get(&lock_key("backup")).is_none()
+        kv.get_stale(&lock_key("backup")).is_none()
     })
     .await;
     a.stop().await;

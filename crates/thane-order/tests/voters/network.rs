@@ -8,7 +8,8 @@ mod stop;
 
 use std::time::Duration;
 
-use thane::consistent::{Election, Lock, LockOptions};
+use thane::consistent::ConsistentError;
+use thane::consistent::{Election, Lock, LockOptions, Refusal, Step, Why};
 use thane::testing::Network;
 use thane::{Error, ErrorCode, ErrorKind, Event, Node};
 use thane_order::Order;
@@ -61,6 +62,48 @@ async fn lead(node: &Node) -> Lock {
             Err(_unavailable) => sleep(Duration::from_millis(100)).await,
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_is_cut_off_names_no_leader_and_fails_plain_reads() {
+    let net = Network::new(7);
+    let [a, b, _c] = start_all(&net).await;
+    let _first = lead(&a.node).await;
+    let mut election = Election::new(&a.node, "job").await.unwrap();
+    assert_eq!(election.leader().unwrap().value, "a");
+    let kv = a.node.consistent_kv().await.unwrap();
+    kv.put("color", "blue").await.unwrap();
+
+    net.partition(["a"], ["b", "c"]);
+    while election.changed().await.unwrap().is_some() {}
+    let _second = lead(&b.node).await;
+    assert_eq!(election.leader(), None);
+    kv.get("color").await.unwrap_err();
+    assert_eq!(kv.get_stale("color").unwrap().value, "blue");
+
+    net.heal();
+    while (election.changed().await.unwrap()).is_none_or(|leader| leader.value != "b") {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_one_of_two_deletions_of_a_revision_succeeds() {
+    let net = Network::new(7);
+    let [a, _b, _c] = start_all(&net).await;
+    let _ready = lead(&a.node).await;
+    let kv = a.node.consistent_kv().await.unwrap();
+    let deletion = async |key: &str| Step::Delete {
+        key: key.into(),
+        expects: Some(kv.put(key, "job").await.unwrap().modified),
+    };
+    let (first, second) = (deletion("1").await, deletion("2").await);
+    kv.transact(vec![second.clone()]).await.unwrap();
+    let refusal = Refusal {
+        step: 1,
+        why: Why::Changed,
+    };
+    let result = kv.transact(vec![first, second]).await;
+    assert_eq!(result, Err(ConsistentError::Refused(vec![refusal])));
+    assert!(kv.get("1").await.unwrap().is_some());
 }
 
 #[tokio::test(start_paused = true)]
@@ -142,7 +185,7 @@ async fn both_key_spaces_survive_a_crash_of_every_node() {
             .consistent_kv()
             .await
             .unwrap()
-            .get("consistent")
+            .get_stale("consistent")
             .unwrap()
             .value,
         "1"
@@ -363,7 +406,7 @@ async fn a_busy_lock_has_one_holder_at_a_time_and_shows_that_holders_value() {
                     node.consistent_kv()
                         .await
                         .unwrap()
-                        .get("locks/busy")
+                        .get_stale("locks/busy")
                         .unwrap()
                         .value,
                     value

@@ -59,7 +59,7 @@ async fn one_directory_persists_the_node_and_its_voter_and_errors_are_typed() {
         node.consistent_kv()
             .await
             .unwrap()
-            .get("limit")
+            .get_stale("limit")
             .unwrap()
             .value,
         "100"

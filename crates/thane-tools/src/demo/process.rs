@@ -29,7 +29,7 @@ impl AgentProcess {
             .arg(format!("-node={}", plan.name))
             .arg(format!("-bind={}", plan.gossip_address()))
             .arg(format!("-rpc-addr={}", plan.rpc_address()))
-            .arg("-profile=local")
+            .args(["-profile=local", "-ephemeral"])
             .args(
                 plan.tags
                     .iter()

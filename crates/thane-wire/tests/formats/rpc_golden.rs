@@ -113,6 +113,7 @@ impl Drawn {
             value: self.bytes(),
             by: self.signed(),
             expects: self.option(Self::number),
+            is_local: None,
             lasts_ms: self.number(),
         }
     }

@@ -5,6 +5,7 @@
 mod calls;
 mod clusters;
 mod cut_off;
+mod defaults;
 mod delegate;
 #[cfg(feature = "dns")]
 mod dns;

@@ -91,6 +91,11 @@ async fn filters_select_the_queried_members() {
     for (query, wanted) in [
         (long("q").to_nodes(["b", "nobody"]), set(["b"])),
         (long("q").to_nodes(["a"]).to_nodes(["b"]), set(["a", "b"])),
+        (long("q").to_nodes([""; 0]).to_nodes(["b"]), set(["b"])),
+        (
+            long("q").to_nodes([""; 0]).timeout(Duration::from_secs(1)),
+            set([]),
+        ),
         (long("q").to_tag("role", "^w"), set(["a"])),
         (long("q").to_tag("role", "d.*b$"), set(["b"])),
         (

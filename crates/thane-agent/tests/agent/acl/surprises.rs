@@ -1,6 +1,7 @@
 //! Everyday commands must not reveal or grant more than they were asked to.
 
 use serde_json::json;
+use thane_test_support::wait_until;
 
 use super::{Operator, ROOT};
 
@@ -36,13 +37,89 @@ fn a_policy_that_restricts_a_token_is_deleted_only_deliberately() {
     crate::support::commands::refused(&agent.agent, &words, reason);
     let empty = operator.directory.path().join("empty.hcl");
     std::fs::write(&empty, "# No rules.\n").unwrap();
-    let emptying = [&words[..2], &["set"], &words[3..], &[empty.to_str().unwrap()]].concat();
+    let emptying = [
+        &words[..2],
+        &["set"],
+        &words[3..],
+        &[empty.to_str().unwrap()],
+    ]
+    .concat();
     crate::support::commands::refused(&agent.agent, &emptying, reason);
     agent.check(&token, "PUT kv/vault/a 1 -> 403");
     agent.as_root("acl policy delete -operator-key=key -force limits");
     agent
         .run(&format!("\t{token}\n"), "kv put vault/a 1")
         .unwrap();
+}
+
+#[test]
+fn a_reader_sees_no_secret_of_a_handler_or_a_check() {
+    let operator = Operator::new();
+    let handlers = ["user:deploy=echo hunter2; false hunter2"];
+    let agent = operator.start("a", 202, &json!({ "event_handlers": handlers }));
+    let reader = agent.token_with("reader", "-policy=dashboard");
+    let url = "http://hunter2@127.0.0.1:1/health?key=hunter2";
+    agent.as_root(&format!(
+        "services register -name=web -check-http={url} -check-interval=1s"
+    ));
+    let definition = json!({ "HTTP": url, "Header": { "Authorization": ["hunter2"] } });
+    let check = json!({ "Name": "up", "Definition": definition });
+    let external = json!({ "Node": "db", "Address": "192.0.2.1", "Check": check });
+    agent.check(ROOT, &format!("PUT catalog/register {external} -> 200"));
+    agent.as_root("event deploy");
+    agent
+        .agent
+        .wait_for("Error invoking script 'user:deploy#1'");
+    let checks = |token| agent.http(token, "GET health/state/any").body;
+    wait_until("a failed check", || checks(&reader).contains("refused"));
+
+    let command = |token, line| agent.run(token, line).unwrap_or_else(|text| text);
+    let views = |token| {
+        [
+            command(token, "info"),
+            command(token, "doctor"),
+            checks(token),
+        ]
+    };
+    for view in views(ROOT) {
+        assert!(view.contains("hunter2"), "{view}");
+    }
+    let others = [
+        agent
+            .http(&reader, "GET agent/metrics?format=prometheus")
+            .body,
+        command(&reader, "history -all"),
+        command(&reader, "monitor -log-level=debug"),
+        agent.agent.output(),
+    ];
+    for view in views(&reader).into_iter().chain(others) {
+        assert!(!view.contains("hunter2"), "{view}");
+    }
+}
+
+#[test]
+fn a_template_keeps_its_file_if_the_token_hides_a_whole_result() {
+    let operator = Operator::new();
+    let agent = operator.start("a", 203, &json!({}));
+    agent.as_root("services register -name=web -port=80");
+    agent.as_root("kv put secret/a 1");
+    let rules = r#"service "web" { policy = "read" } node "b" { policy = "read" }
+        key_prefix "secret/b" { policy = "read" }"#;
+    let narrow = agent.token("narrow", rules);
+    let [template, target] = ["t.j2", "t.conf"].map(|name| operator.directory.path().join(name));
+    let line = format!("template -once {}:{}", template.display(), target.display());
+    for call in [
+        "service('web')",
+        "services()",
+        "keys('secret/')",
+        "members()",
+    ] {
+        std::fs::write(&template, format!("{{{{ {call} | length }}}}")).unwrap();
+        agent.as_root(&line);
+        let refusal = agent.run(&narrow, &line).unwrap_err();
+        assert!(refusal.contains("Permission denied"), "{call}: {refusal}");
+        assert_eq!(std::fs::read_to_string(&target).unwrap().trim(), "1");
+    }
 }
 
 #[test]

@@ -476,7 +476,10 @@ fn a_reformatted_directory_is_updated_and_an_unusable_one_changes_nothing() {
     let run = |command| directory.as_administrator(command, &format!("{host}:7373"));
     let tokens = wait_for("the agent", || run("acl list"));
 
-    for (name, text) in [("b.toml", "voters = ["), ("b.json", r#"{"join_token": "x"}"#)] {
+    for (name, text) in [
+        ("b.toml", "voters = ["),
+        ("b.json", r#"{"join_token": "x"}"#),
+    ] {
         fs::write(directory.file(name), text).unwrap();
         for command in ["acl token rotate admin", "voters remove a"] {
             let refusal = run(command).unwrap_err();
@@ -484,7 +487,10 @@ fn a_reformatted_directory_is_updated_and_an_unusable_one_changes_nothing() {
         }
         fs::remove_file(directory.file(name)).unwrap();
     }
-    assert_eq!(run("acl list").unwrap().lines().count(), tokens.lines().count());
+    assert_eq!(
+        run("acl list").unwrap().lines().count(),
+        tokens.lines().count()
+    );
     assert_eq!(directory.files()["env"], files["env"]);
 
     run("acl token rotate admin").unwrap();

@@ -261,11 +261,7 @@ fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
             "the change: thief.",
         ),
     ] {
-        crate::support::commands::refused(
-            &db,
-            &borrowed(&operator.words(line)),
-            reason,
-        );
+        crate::support::commands::refused(&db, &borrowed(&operator.words(line)), reason);
     }
     operator.run(&web, "reload");
     stop(web, "web", &db);

@@ -186,7 +186,7 @@ impl Directory {
         ) {
             (Some(latest), _) if latest.is_silent() => Freshness::Stale { age: latest.age },
             (_, stale @ Freshness::Stale { .. }) => stale,
-            (_, Freshness::Loading | Freshness::Current) => Freshness::Current,
+            _ => Freshness::Current,
         }
     }
 

@@ -554,7 +554,9 @@ fn is_newcomer(cx: &LayerContext<'_>) -> bool {
 
 fn remember_catching_up(cx: &mut LayerContext<'_>) {
     if cx.cx.search.caught_up.insert(cx.number) {
-        cx.call(HANDOVER_LAYER, |_, cx| cx.set_timer(SAVE_TIMER, Duration::ZERO));
+        cx.call(HANDOVER_LAYER, |_, cx| {
+            cx.set_timer(SAVE_TIMER, Duration::ZERO)
+        });
     }
 }
 

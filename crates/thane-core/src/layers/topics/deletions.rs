@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use thane_wire::gossip::digest;
 use thane_wire::wire;
 
 use super::Topics;
@@ -16,7 +17,6 @@ use super::settings::{MARK, Words};
 use crate::layer::LayerContext;
 use crate::layers::replication::HANDOVER_LAYER;
 use crate::membership::capabilities::Capabilities;
-use crate::util::digest::digest;
 
 /// The fingerprints of the deleted definitions.
 pub(super) type Deletions = BTreeSet<u64>;

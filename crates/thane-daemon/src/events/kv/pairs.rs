@@ -126,7 +126,7 @@ impl PairWatch {
     fn compare(&mut self) {
         let mut current = Pairs::default();
         match &self.scope {
-            Scope::Key(key) => _ = self.kv.get(key).map(|pair| current.insert(pair)),
+            Scope::Key(key) => _ = self.kv.get_stale(key).map(|pair| current.insert(pair)),
             Scope::Prefix(prefix) => current = self.kv.pairs(prefix),
             Scope::Sessions => {}
         }

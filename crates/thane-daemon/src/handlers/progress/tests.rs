@@ -11,7 +11,7 @@ use crate::handlers::HandlerSpec;
 fn ids(handlers: &[&str]) -> BTreeSet<HandlerId> {
     let specs: Vec<_> = handlers
         .iter()
-        .map(|text| HandlerSpec::parse(text).unwrap())
+        .map(|text| HandlerSpec::parse(text, 1).unwrap())
         .collect();
     HandlerSpec::ids(&specs)
 }

@@ -8,7 +8,7 @@ use thane::{Error, Freshness, Tags};
 use thane_wire::rpc::{CheckReady, ForceNextLeave, PageAddress, Reload, Reloaded, Stats};
 
 use super::{Agent, stopping};
-use crate::handlers::Detail;
+use crate::handler_list::Detail;
 use crate::metrics::Metrics;
 use crate::operations::{Context, Operation, View};
 use crate::replicas::Replicas;

@@ -61,7 +61,7 @@ async fn count_with(agent: &Agent, consistent: ConsistentKv) -> Option<HiddenKey
             .take(COUNT_MAX)
             .count(),
         KeySpace::Store => {
-            let pairs = consistent.list("").into_iter();
+            let pairs = consistent.list_stale("").into_iter();
             pairs
                 .filter(|it| it.holder.is_none() && store.get(&it.key).is_none())
                 .take(COUNT_MAX)

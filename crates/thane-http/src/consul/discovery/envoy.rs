@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use thane::access::Principal;
 use thane::services::{Health, Index, Instance};
 
-use crate::Params;
 use crate::ApiError;
+use crate::Params;
 use crate::consul::fingerprint::Fingerprint;
 use crate::consul::{blocking, reads};
 use crate::error::Reply;

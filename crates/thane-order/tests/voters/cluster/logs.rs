@@ -66,7 +66,9 @@ impl Host {
             async || {
                 let keys = self.node.consistent_kv().await;
                 self.has(owner)
-                    && keys.is_ok_and(|keys| keys.get("owner").is_some_and(|it| it.value == owner))
+                    && keys.is_ok_and(|keys| {
+                        keys.get_stale("owner").is_some_and(|it| it.value == owner)
+                    })
             },
         )
         .await;
@@ -76,7 +78,7 @@ impl Host {
     async fn try_read(&self) -> Option<Option<String>> {
         let keys = self.node.consistent_kv().await.ok()?;
         keys.catch_up().await.ok()?;
-        let value = keys.get("owner").map(|it| it.value.to_vec());
+        let value = keys.get_stale("owner").map(|it| it.value.to_vec());
         Some(value.map(|it| String::from_utf8(it).unwrap()))
     }
 

@@ -55,7 +55,7 @@ async fn a_backlog_costs_no_lock_and_its_refused_writes_never_apply() {
     kv.put("after", "").await.unwrap();
     assert!(member.dropped_writes() > 0);
     for (key, result) in results {
-        let stored = kv.get(&key).map(|pair| pair.modified);
+        let stored = kv.get_stale(&key).map(|pair| pair.modified);
         assert_eq!(
             result.map_err(|error| error.kind()),
             stored.ok_or(ErrorKind::Overloaded)
@@ -80,7 +80,10 @@ async fn abandoned_writes_are_dropped_but_a_release_keeps_its_place() {
     timeout(Duration::from_secs(10), kv.put("abandoned", ""))
         .await
         .unwrap_err();
-    assert!(kv.get("locks/job").is_some(), "the agent renews the lease");
+    assert!(
+        kv.get_stale("locks/job").is_some(),
+        "the agent renews the lease"
+    );
 
     let mut changes = kv.changes(Scope::Key("locks/job".into()));
     let (later, protected) = tokio::join!(kv.put("later", ""), held.put("protected", ""));
@@ -90,8 +93,8 @@ async fn abandoned_writes_are_dropped_but_a_release_keeps_its_place() {
     });
     assert_eq!(lock, None);
     assert!((protected.unwrap().modified..later.unwrap().modified).contains(&released));
-    assert_eq!(kv.list("bulk/"), []);
-    assert_eq!(kv.get("abandoned"), None);
+    assert_eq!(kv.list_stale("bulk/"), []);
+    assert_eq!(kv.get_stale("abandoned"), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -104,7 +107,7 @@ async fn a_place_that_stays_empty_expires_and_its_write_never_applies() {
 
     let refusal = held.put("key", "old").await.unwrap_err();
     assert_eq!(Error::from(refusal).kind(), ErrorKind::Overloaded);
-    assert_eq!(kv.get("key").unwrap().value, "new");
+    assert_eq!(kv.get_stale("key").unwrap().value, "new");
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,7 +127,7 @@ async fn a_value_that_only_seems_unchanged_is_written_before_later_writes() {
         lock.release()
     );
     released.unwrap();
-    assert_eq!(kv.get("status").unwrap().value, "idle");
+    assert_eq!(kv.get_stale("status").unwrap().value, "idle");
     assert!(status.unwrap().modified < other.unwrap().modified);
 }
 
@@ -168,7 +171,7 @@ async fn a_large_tree_is_deleted_atomically_and_wakes_its_watchers() {
     kv.transact(vec![delete.clone(), Step::Get("tree/7".into())])
         .await
         .unwrap_err();
-    assert_eq!(kv.list("tree/").len(), 300);
+    assert_eq!(kv.list_stale("tree/").len(), 300);
 
     kv.transact(vec![delete]).await.unwrap();
     timeout(Duration::from_secs(1), changes.next())

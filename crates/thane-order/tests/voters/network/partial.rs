@@ -61,7 +61,7 @@ async fn a_member_pays_nothing_for_the_keys_and_sessions_of_others() {
     let mut changes = watched.changes(Scope::Key("key".to_owned()));
     keys.put("key", "second").await.unwrap();
     timeout(SECOND / 10, changes.next()).await.unwrap();
-    assert_eq!(watched.get("key").unwrap().value, "second");
+    assert_eq!(watched.get_stale("key").unwrap().value, "second");
     assert_eq!(watched.read(|store| store.cached_pairs().len()), 1);
     assert_eq!(
         watched.read(ConsistentStore::len),
@@ -82,7 +82,7 @@ async fn an_unused_replica_stops_following_and_later_reads_are_current() {
 
     keys.put("key", "second").await.unwrap();
     let reopened = open(&node, "key", Usage::StaleRead).await.unwrap();
-    assert_eq!(reopened.get("key").unwrap().value, "second");
+    assert_eq!(reopened.get_stale("key").unwrap().value, "second");
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,12 +123,12 @@ async fn a_first_stale_read_needs_a_voter_that_was_confirmed_since_the_member_st
     for node in [&partial, &full] {
         assert!(open(node, "key", Usage::Client).await.is_err());
         let stale = open(node, "key", Usage::StaleRead).await.unwrap();
-        assert_eq!(stale.get("key").unwrap().value, "first");
+        assert_eq!(stale.get_stale("key").unwrap().value, "first");
         assert!(matches!(stale.freshness(), Freshness::Stale { .. }));
         assert!(stale.catch_up().await.is_err());
     }
     let other = open(&partial, "other", Usage::StaleRead).await.unwrap();
-    assert_eq!(other.get("other"), None);
+    assert_eq!(other.get_stale("other"), None);
 
     // It might have served newer data before it restarted.
     let late = member(&net, "late").await;
@@ -138,7 +138,7 @@ async fn a_first_stale_read_needs_a_voter_that_was_confirmed_since_the_member_st
     let error = open(&partial, "third", Usage::StaleRead).await.unwrap_err();
     assert!(error.message().contains("keep_prefixes"), "{error}");
     let held = open(&partial, "key", Usage::StaleRead).await.unwrap();
-    assert_eq!(held.get("key").unwrap().value, "first");
+    assert_eq!(held.get_stale("key").unwrap().value, "first");
 }
 
 #[tokio::test(start_paused = true)]
@@ -158,13 +158,13 @@ async fn a_replica_that_becomes_full_keeps_its_watchers_and_never_goes_back() {
 
     node.load_consistent_keys();
     keys.put("key", "second").await.unwrap();
-    while watched.get("key").unwrap().value != "second" {
+    while watched.get_stale("key").unwrap().value != "second" {
         timeout(10 * SECOND, changes.next()).await.unwrap();
         let before = std::mem::replace(&mut revision, watched.read(ConsistentStore::revision));
         assert!(revision >= before);
     }
     let all = node.consistent_kv_if_there().unwrap();
-    assert_eq!(all.list("bulk/").len(), 50);
+    assert_eq!(all.list_stale("bulk/").len(), 50);
 }
 
 #[tokio::test(start_paused = true)]

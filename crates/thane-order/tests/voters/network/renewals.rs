@@ -31,7 +31,10 @@ async fn a_holder_keeps_its_lock_and_learns_of_its_loss_with_the_next_renewal() 
 
     nearby.delete("locks/job").await.unwrap();
     timeout(LEASE / 2, lock.lost()).await.unwrap();
-    assert!(kv.get("locks/job").is_some(), "the replica is not behind");
+    assert!(
+        kv.get_stale("locks/job").is_some(),
+        "the replica is not behind"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -85,6 +85,7 @@ impl Cluster {
             .arg("-retry-interval=1s");
         match self.kind {
             Kind::Thane => {
+                command.args(crate::process::trusting_flags(&self.program));
                 command.arg(format!("-rpc-addr={ip}:7373"));
                 command.arg(format!("-http-addr={ip}:{HTTP_PORT}"));
                 command.arg(format!("-dns-addr={ip}:{DNS_PORT}"));

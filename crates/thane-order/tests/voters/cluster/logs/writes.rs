@@ -168,7 +168,7 @@ async fn the_old_log_serves_no_client_of_the_recovered_voter() {
         let keys = c.node.consistent_kv().await.unwrap();
         assert!(written.len() > 50, "seed {seed}");
         assert!(
-            written.iter().all(|key| keys.get(key).is_some()),
+            written.iter().all(|key| keys.get_stale(key).is_some()),
             "seed {seed}"
         );
     }

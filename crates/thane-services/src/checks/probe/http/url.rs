@@ -195,7 +195,9 @@ pub fn without_secrets(text: &str) -> String {
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let password = unescaped_password(text).filter(|_| start > 0);
     let at = password.map(|password| password.end - start);
-    let rest = at.or(authority.rfind('@')).map_or(rest, |at| &rest[at + 1..]);
+    let rest = at
+        .or(authority.rfind('@'))
+        .map_or(rest, |at| &rest[at + 1..]);
     format!("{scheme}{}", &rest[..before_query(rest)])
 }
 

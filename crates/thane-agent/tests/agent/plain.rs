@@ -1,0 +1,168 @@
+//! What an agent refuses without protection, without a data directory, or without its cluster.
+
+use std::process::Stdio;
+
+use crate::support::commands::{refused, try_command};
+use crate::support::http::own_address;
+use crate::support::{Agent, agent, program};
+use crate::voters::Folders;
+
+/// Makes an agent reachable by other hosts, as far as it can tell.
+const EXPOSED: &str = "-advertise=192.0.2.1:7946";
+const KEY: &str = "-encrypt=MDEyMzQ1Njc4OWFiY2RlZg==";
+
+/// Starts an agent without the flags that other tests pass to every agent.
+fn spawn(flags: &[&str]) -> Agent {
+    let mut command = program();
+    command.args([
+        "agent",
+        "-node=a",
+        "-bind=127.0.0.1:0",
+        "-rpc-addr=127.0.0.1:0",
+    ]);
+    command
+        .args(flags)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped());
+    Agent::run(command)
+}
+
+fn start(flags: &[&str]) -> Agent {
+    let agent = spawn(flags);
+    agent.wait_for("Log data will now stream in");
+    agent
+}
+
+fn run(agent: &Agent, line: &str) -> String {
+    let (has_succeeded, text) = try_command(agent, &Vec::from_iter(line.split(' ')));
+    assert!(has_succeeded, "{line}: {text}");
+    text
+}
+
+fn fails_to_start(flags: &[&str]) {
+    let (status, output) = spawn(flags).wait();
+    let names_remedies = output.contains("-encrypt") && output.contains("-insecure");
+    assert!(!status.success() && names_remedies, "{flags:?}: {output}");
+}
+
+#[test]
+fn an_unprotected_agent_offers_only_what_serf_does() {
+    let a = start(&[EXPOSED]);
+    for line in ["ready", "members", "event deploy", "doctor"] {
+        run(&a, line);
+    }
+    for line in [
+        "kv put color blue",
+        "kv list",
+        "topics",
+        "services",
+        "lock job true",
+    ] {
+        for remedy in ["-encrypt", "-insecure", "-data-dir", "-ephemeral"] {
+            refused(&a, &Vec::from_iter(line.split(' ')), remedy);
+        }
+    }
+    for protection in [KEY, "-insecure"] {
+        run(
+            &start(&[EXPOSED, protection, "-ephemeral"]),
+            "kv put color blue",
+        );
+    }
+}
+
+#[test]
+fn an_unprotected_agent_does_not_start_if_it_would_stop_replicating() {
+    for setting in [
+        "-services",
+        "-cell=eu",
+        "-voters=b",
+        "-event-handler=kv:a=true",
+    ] {
+        fails_to_start(&[EXPOSED, setting]);
+    }
+    let folders = Folders::new();
+    for (name, write) in [
+        ("unused", None),
+        ("keys", Some("kv put color blue")),
+        ("topics", Some("topics create log")),
+    ] {
+        let directory = format!("-data-dir={}", folders.of(name));
+        let a = start(&[&directory]);
+        write.map(|write| run(&a, write));
+        a.signal("TERM");
+        a.wait();
+        match write {
+            Some(_) => fails_to_start(&[EXPOSED, &directory]),
+            None => drop(start(&[EXPOSED, &directory])),
+        }
+    }
+}
+
+#[test]
+fn an_agent_without_a_data_directory_writes_only_through_the_voters() {
+    let folders = Folders::new();
+    let directory = format!("-data-dir={}", folders.of("v"));
+    let v = agent("v", None, &["-voters=v", &directory]);
+    run(&v, "ready -wait=1m");
+    run(&v, "kv put color blue");
+    run(&v, "topics create log");
+    let a = start(&["-voters=v", &format!("-join={}", v.address("Bind addr"))]);
+    run(&a, "ready -wait=1m");
+
+    assert_eq!(run(&a, "kv get color"), "blue\n");
+    for line in [
+        "kv put color red",
+        "kv delete color",
+        "publish log hello",
+        "topics create other",
+        "topics delete log",
+    ] {
+        refused(&a, &Vec::from_iter(line.split(' ')), "-ephemeral");
+    }
+    run(&a, "kv -consistent put color red");
+    run(&a, "topics create orders -order=total");
+    run(&a, "publish orders first");
+}
+
+#[test]
+fn the_store_compares_versions_only_if_asked_to_do_so_locally() {
+    let a = agent("a", None, &[]);
+    refused(&a, &["kv", "put", "-cas=0", "job", "a"], "-local-cas");
+    refused(
+        &a,
+        &["kv", "put", "-local-cas=", "job", "a"],
+        "not a valid key version",
+    );
+    run(&a, "kv put -local-cas=0 job a");
+    assert!(!try_command(&a, &["kv", "put", "-local-cas=0", "job", "b"]).0);
+    assert_eq!(run(&a, "kv get job"), "a\n");
+}
+
+#[test]
+fn a_cluster_of_one_needs_no_dns() {
+    let a = agent("alone.invalid", None, &["-retry-join=alone.invalid"]);
+    run(&a, "ready -wait=1m");
+    run(&a, "kv put color blue");
+}
+
+#[test]
+fn a_lookup_that_needs_fresh_data_fails_while_the_agent_is_cut_off() {
+    let http = format!("-http-addr={}", own_address(201));
+    let a = agent("a", None, &[&http]);
+    let mut others = ["b", "c"].map(|name| agent(name, Some(&a), &["-services"]));
+    run(&a, "services register -name=web -port=80");
+    a.until_shown(&["members", "-name=c"], "alive");
+    run(&a, "ready -wait=1m");
+    let status = |query: &str| {
+        let path = format!("/v1/health/service/web?{query}");
+        a.ask_with("GET", &path, "", "").status
+    };
+    assert_eq!(["consistent", "max_stale=1ms"].map(status), [200; 2]);
+
+    others.iter_mut().for_each(Agent::kill);
+    thane_test_support::wait_until("a stale catalog", || status("max_stale=1ms") == 500);
+    assert_eq!(
+        ["consistent", "max_stale=1h", "stale", ""].map(status),
+        [500, 200, 200, 200]
+    );
+}
