@@ -249,6 +249,10 @@ impl Kv {
     }
 
     fn still_loading(&self) -> Error {
+        // A member that is shut out never finishes loading.
+        if let Err(exclusion) = self.node.ensure_admitted() {
+            return exclusion.into();
+        }
         let member = self.node.name();
         let store = match self.which {
             Which::Own => "store",

@@ -55,6 +55,8 @@ struct Step {
     unshared: Unshared,
     is_last_member: bool,
     is_forwarding_events: bool,
+    /// For how long every member that is not stopping has been failed.
+    alone_for: Duration,
 }
 
 /// The progress of the user events that no other member has yet.
@@ -77,8 +79,10 @@ impl PendingEvents {
         }
     }
 
-    async fn update(&mut self, node: &Node) {
-        self.count = node.count_unshared_events().await;
+    async fn update(&mut self, node: &Node, alone_for: Duration) {
+        let missed = node.read(move |core| core.user_events_within(alone_for));
+        let missed = missed.await.unwrap_or(0);
+        self.count = node.count_unshared_events().await.max(missed);
         let left = node.read(Core::user_events_left_to_send).await.flatten();
         let fewest_left = [left, self.fewest_left].into_iter().flatten().min();
         if self.count < self.fewest || fewest_left != self.fewest_left {
@@ -323,7 +327,7 @@ impl Node {
             if step.is_last_member {
                 events.count = 0;
             } else {
-                events.update(self).await;
+                events.update(self, step.alone_for).await;
             }
             let is_forwarding = step.is_forwarding_events && began.elapsed() < FORWARDING_LIMIT;
             if !step.is_moving && !events.are_moving() && !is_forwarding {
@@ -341,7 +345,7 @@ impl Node {
         let began = Instant::now();
         let mut events = PendingEvents::new();
         while self.inner.stopped.borrow().is_none() {
-            events.update(self).await;
+            events.update(self, Duration::ZERO).await;
             if !events.are_moving() {
                 break;
             }
@@ -367,10 +371,12 @@ impl Node {
 
     async fn report_unshared(&self, unshared: Unshared) {
         let has_stored_data = unshared.writes + unshared.messages + unshared.records > 0;
-        let fate = if has_stored_data && self.has_disk().await {
-            "only this member's disk has the stored data, so keep it, and start this member again"
-        } else {
+        let fate = if !has_stored_data || !self.has_disk().await {
             "that data is lost, unless a member has received it without confirming"
+        } else if unshared.events > 0 {
+            "the user events are lost, and only this member's disk has the rest, so keep it, and start this member again"
+        } else {
+            "only this member's disk has the stored data, so keep it, and start this member again"
         };
         tracing::error!(target: "thane::driver", kind = "handover_failed", "stopping although no other member has taken {unshared}; {fate}");
     }

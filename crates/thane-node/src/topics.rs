@@ -32,12 +32,11 @@ mod history;
 mod notifications;
 pub(crate) mod orderer;
 mod pressure;
+mod subscription;
 mod voter_check;
 mod voters;
 
-use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll, Waker};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -69,26 +68,19 @@ pub use thane_core::topics::{
 use thane_core::topics::{NUMBER, RebuildCommand, View};
 use thane_core::{Answer, CommandError, Input};
 use thane_wire::CollectExt;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio::task::coop::unconstrained;
 use tokio::time::sleep;
 
 use self::notifications::{Notifications, Notifier};
 use self::orderer::Orderer;
 #[doc(hidden)]
 pub use self::orderer::{batching, line::IfOvertaken, proposer, queue::Ticket};
+pub use self::subscription::Messages;
 use crate::driver::{Registry, Response};
 use crate::kv::{WriteError, wait_for_disk};
 use crate::loading::{self, LOADING_WAIT_MAX};
-use crate::node::{Inner, Node};
+use crate::node::Node;
 use crate::{Error, Freshness};
 
-/// Maximum number of items and bytes that a subscription reads in one batch.
-const AT_ONCE: (u32, u32) = (1024, 1 << 20);
-/// Maximum time that the first read after an unread burst waits for the rest of that burst to reach
-/// the disk.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay between attempts to publish to a busy topic, unless the layer reports room earlier.
 const RETRY: Duration = Duration::from_millis(20);
 /// The delay between polls for other members' verdicts on a new key.
@@ -670,314 +662,4 @@ impl Topic {
             other => Err(unexpected(&other)),
         }
     }
-
-    /// Subscribes, starting at `from`. A slow subscriber can still read messages for as long as the
-    /// topic retains them. After that, it gets a [gap](Delivery::Gap). [`StartAt::Now`] means the
-    /// time of this call, however late the first message is read.
-    pub fn subscribe(&self, from: StartAt) -> Messages {
-        Messages {
-            start: (from == StartAt::Now).then(|| self.find_end()),
-            ..self.reader(from)
-        }
-    }
-
-    /// Asks for the current end of the topic. The request is queued before this returns, so it
-    /// precedes the caller's next publish.
-    fn find_end(&self) -> JoinHandle<Result<StartAt, CommandError>> {
-        let node = self.node.clone();
-        let read = TopicCommand::Read {
-            topic: self.name.to_string(),
-            from: StartAt::Now,
-            count: 1,
-            bytes: AT_ONCE.1,
-        };
-        let mut end = Box::pin(unconstrained(async move {
-            match node.ask_topics(read).await {
-                Ok(TopicAnswer::Read { next, .. }) => Ok(StartAt::Cursor(next)),
-                Ok(other) => Err(unexpected(&other)),
-                // If the topic is created in time, all of its messages are new.
-                Err(error) if Error::from(error.clone()).kind() == ErrorKind::NotFound => {
-                    Ok(StartAt::Oldest)
-                }
-                Err(error) => Err(error),
-            }
-        }));
-        let runtime = self.node.runtime();
-        let _entered = runtime.enter();
-        match end.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(end) => runtime.spawn(std::future::ready(end)),
-            Poll::Pending => runtime.spawn(end),
-        }
-    }
-
-    /// Like [`Topic::subscribe`], for a caller that reads immediately. [`StartAt::Now`] then also skips
-    /// the messages that have arrived, but are still waiting for the disk.
-    #[doc(hidden)]
-    pub fn reader(&self, from: StartAt) -> Messages {
-        Messages {
-            start: None,
-            node: Arc::downgrade(&self.node.inner),
-            news: self.node.feature::<Notifications>().news(&self.name),
-            topic: Arc::clone(&self.name),
-            from,
-            read: VecDeque::new(),
-            cursor: Cursor::default(),
-            seen: None,
-        }
-    }
-
-    /// Resumes a subscription that was started on any member, and delivers exactly the messages
-    /// that were not read on that member. If some messages may be redelivered, also returns the
-    /// reason.
-    ///
-    /// # Errors
-    /// See [`Messages::next`].
-    pub async fn resume(
-        &self,
-        from: PortableCursor,
-    ) -> Result<(Messages, Option<Moved>), CommandError> {
-        let mut messages = self.subscribe(StartAt::Cursor(from.cursor));
-        let moved = messages.read_unread(from).await?;
-        Ok((messages, moved))
-    }
-}
-
-/// A subscription. It does not keep the node running.
-#[derive(Debug)]
-pub struct Messages {
-    node: Weak<Inner>,
-    news: watch::Receiver<()>,
-    topic: Arc<str>,
-    from: StartAt,
-    /// The task that finds out what [`StartAt::Now`] stands for.
-    start: Option<JoinHandle<Result<StartAt, CommandError>>>,
-    /// Items that were read ahead, each with the cursor that follows it.
-    read: VecDeque<(Delivery, Cursor)>,
-    /// The cursor after the last item that was returned.
-    cursor: Cursor,
-    /// The version vector at that cursor, once it has been requested.
-    seen: Option<VersionVector>,
-}
-
-impl Messages {
-    /// Waits for the next message or gap.
-    ///
-    /// Cancel-safe: dropping the future consumes no message.
-    ///
-    /// # Errors
-    /// [`CommandError::Stopped`] if the node has stopped, or [`CommandError::Layer`] if the topic
-    /// does not exist or was deleted.
-    pub async fn next(&mut self) -> Result<Delivery, CommandError> {
-        loop {
-            if let Some((item, cursor)) = self.read.pop_front() {
-                self.has_read(&item, cursor);
-                return Ok(item);
-            }
-            // Mark the notification as seen before reading, so that a message that arrives in
-            // between is not missed.
-            self.news.borrow_and_update();
-            if !self.read_on().await? {
-                self.news
-                    .changed()
-                    .await
-                    .map_err(|_stopped| CommandError::Stopped)?;
-            }
-        }
-    }
-
-    /// Waits for messages or gaps, and returns up to `most` of those available, each with the
-    /// cursor that follows it. Cancel-safe.
-    ///
-    /// # Errors
-    /// See [`Messages::next`].
-    pub async fn next_some(
-        &mut self,
-        most: usize,
-    ) -> Result<Vec<(Delivery, Cursor)>, CommandError> {
-        let first = self.next().await?;
-        let mut items = vec![(first, self.cursor)];
-        let more = self.read.len().min(most.saturating_sub(1));
-        for (item, cursor) in self.read.drain(..more).collect::<Vec<_>>() {
-            self.has_read(&item, cursor);
-            items.push((item, cursor));
-        }
-        Ok(items)
-    }
-
-    fn has_read(&mut self, item: &Delivery, cursor: Cursor) {
-        let mut place = PortableCursor {
-            cursor,
-            read: self.seen.take(),
-        };
-        place.advance(item, cursor);
-        PortableCursor {
-            cursor: self.cursor,
-            read: self.seen,
-        } = place;
-    }
-
-    /// The cursor after the last item returned, or the starting position if there was none. To
-    /// handle each message exactly once, store the cursor in the same transaction as the messages'
-    /// effects, and resume from it with [`StartAt::Cursor`].
-    ///
-    /// # Errors
-    /// Only if nothing has been read yet; see [`Messages::next`].
-    pub async fn cursor(&mut self) -> Result<Cursor, CommandError> {
-        if self.cursor == Cursor::default() {
-            self.read_on().await?;
-        }
-        Ok(self.cursor)
-    }
-
-    /// Like [`Messages::cursor`], but includes a version vector, with which [`Topic::resume`] finds
-    /// the exact position on any member.
-    ///
-    /// # Errors
-    /// See [`Messages::next`].
-    pub async fn portable_cursor(&mut self) -> Result<PortableCursor, CommandError> {
-        let cursor = self.cursor().await?;
-        if self.seen.is_none() {
-            self.seen = self.ask_to_resume(cursor.into(), (0, 0)).await?.start.read;
-        }
-        Ok(PortableCursor {
-            cursor,
-            read: self.seen.clone(),
-        })
-    }
-
-    /// Reads ahead. Returns false if there is nothing new.
-    async fn read_on(&mut self) -> Result<bool, CommandError> {
-        if !self.read.is_empty() {
-            return Ok(true);
-        }
-        if let Some(start) = &mut self.start {
-            let found = start.await;
-            self.start = None;
-            self.from = found.map_err(|_runtime_ended| CommandError::Stopped)??;
-        }
-        if let (StartAt::Cursor(cursor), Some(seen)) = (self.from, &self.seen) {
-            self.read_unread(PortableCursor {
-                cursor,
-                read: Some(seen.clone()),
-            })
-            .await?;
-            return Ok(!self.read.is_empty());
-        }
-        let (count, bytes) = AT_ONCE;
-        let read = TopicCommand::Read {
-            topic: self.topic.to_string(),
-            from: self.from,
-            count,
-            bytes,
-        };
-        let (items, next) = match self.ask(read).await? {
-            TopicAnswer::Read { items, next } => (items, next),
-            other => return Err(unexpected(&other)),
-        };
-        if self.cursor == Cursor::default() {
-            self.cursor = Cursor {
-                position: next.position - items.len() as u64,
-                ..next
-            };
-        }
-        self.from = StartAt::Cursor(next);
-        let mut time = self.cursor.time.min(next.time);
-        let behind = (0..items.len() as u64).rev();
-        for (item, behind) in items.into_iter().zip(behind) {
-            if let Delivery::Message { time: written, .. } = &item {
-                // The publisher's clock may be ahead.
-                time = time.max((*written).min(next.time));
-            }
-            self.read.push_back((
-                item,
-                Cursor {
-                    position: next.position - behind,
-                    time,
-                    ..next
-                },
-            ));
-        }
-        Ok(!self.read.is_empty())
-    }
-    /// Reads ahead, skipping the messages that the version vector covers. If some may be
-    /// redelivered, returns the reason.
-    async fn read_unread(
-        &mut self,
-        mut from: PortableCursor,
-    ) -> Result<Option<Moved>, CommandError> {
-        let mut first = None;
-        loop {
-            let Resumed {
-                start,
-                moved,
-                items,
-                next,
-            } = self.ask_to_resume(from, AT_ONCE).await?;
-            let moved = *first.get_or_insert(moved);
-            let has_more = next != start.cursor;
-            self.cursor = if items.is_empty() { next } else { start.cursor };
-            self.from = StartAt::Cursor(next);
-            self.seen.clone_from(&start.read);
-            if !items.is_empty() || !has_more {
-                self.read = items.into();
-                return Ok(moved);
-            }
-            // This whole batch was already read on another member.
-            from = PortableCursor {
-                cursor: next,
-                read: start.read,
-            };
-        }
-    }
-
-    async fn ask_to_resume(
-        &self,
-        from: PortableCursor,
-        (count, bytes): (u32, u32),
-    ) -> Result<Resumed, CommandError> {
-        match self
-            .ask(TopicCommand::Resume {
-                topic: self.topic.to_string(),
-                from,
-                count,
-                bytes,
-            })
-            .await?
-        {
-            TopicAnswer::Resumed {
-                start,
-                moved,
-                items,
-                next,
-            } => Ok(Resumed {
-                start,
-                moved,
-                items,
-                next,
-            }),
-            other => Err(unexpected(&other)),
-        }
-    }
-
-    async fn ask(&self, read: TopicCommand) -> Result<TopicAnswer, CommandError> {
-        let node = Node::upgrade(&self.node).ok_or(CommandError::Stopped)?;
-        if node.feature::<Notifications>().pacer.note_read() {
-            // Messages that wait for the disk are not readable yet. If the disk is slow or failing,
-            // the read continues without them.
-            node.within(
-                FLUSH_TIMEOUT,
-                Box::pin(node.commit_topics("nothing was changed")),
-            )
-            .await;
-        }
-        node.ask_topics(read).await
-    }
-}
-
-/// The fields of [`TopicAnswer::Resumed`].
-struct Resumed {
-    start: PortableCursor,
-    moved: Option<Moved>,
-    items: Vec<(Delivery, Cursor)>,
-    next: Cursor,
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use thane::{Coalesce, Event, Node};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::timeout;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -34,6 +33,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
     // Leave gracefully, so that the other members do not report a failure.
-    _ = timeout(Duration::from_millis(700), node.leave()).await;
+    node.leave().await?;
     Ok(())
 }

@@ -402,8 +402,14 @@ fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
     let folders = Folders::new();
     let seed = agent("seed", None, &[]);
     let join = format!("-retry-join={}", seed.address("Bind addr"));
+    let data_dir = format!("-data-dir={}", folders.of("a"));
+    let a = agent("a", None, &[&join, &data_dir]);
+    run(&a, "ready -wait=1m");
     drop(seed);
-    let a = agent("a", None, &[&join]);
+    a.signal("TERM");
+    a.wait();
+    let a = agent("a", None, &[&join, &data_dir]);
+    wait_for_output(&a, &["kv", "status"], "stale");
     let file = folders.of("backup");
     fails(&a, &format!("backup save {file}"), "-stale");
     assert_eq!(

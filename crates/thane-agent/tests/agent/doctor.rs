@@ -47,7 +47,7 @@ fn failing_scripts_and_unwritable_files_are_reported() {
             "-install=T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=",
         ],
     );
-    let handler = "handler 'echo; echo no such host; exit 3': failed once, most recently";
+    let handler = "handler 'user:deploy#1': failed once, most recently";
     let report = report(
         &agent,
         &[

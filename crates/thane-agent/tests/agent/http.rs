@@ -312,13 +312,25 @@ fn keys_are_written_read_and_watched() {
     assert_eq!(changes.next(), Some(json!({"complete": true})));
     let mut one = alpha.stream("kv/config/color?only-changes", "");
     let version = color["version"].as_str().unwrap();
-    alpha.change("PUT", &format!("kv/config/color?cas={version}"), "red");
+    let refused = alpha.ask("PUT", &format!("kv/config/color?cas={version}"), "red");
+    assert!(refused.body.contains("could both succeed"), "{refused:?}");
+    alpha.change(
+        "PUT",
+        &format!("kv/config/color?local_cas={version}"),
+        "red",
+    );
     assert_eq!(changes.next().unwrap()["value"], "red");
     assert_eq!(one.next().unwrap()["value"], "red");
-    let refused = alpha.ask("PUT", &format!("kv/config/color?cas={version}"), "green");
+    let refused = alpha.ask(
+        "PUT",
+        &format!("kv/config/color?local_cas={version}"),
+        "green",
+    );
     assert_eq!(refused.status, 409, "{refused:?}");
     assert_eq!(
-        alpha.ask("PUT", "kv/config/color?cas=", "green").error(),
+        alpha
+            .ask("PUT", "kv/config/color?local_cas=", "green")
+            .error(),
         (400, "invalid", "")
     );
 

@@ -295,10 +295,13 @@ fn writes(address: &str, key: &str) -> bool {
 }
 
 #[test]
-fn a_write_can_use_compare_and_set() {
+fn a_write_compares_and_sets_only_when_it_asks_for_a_local_comparison() {
     let agent: Agent = agent("alone", None, &[]);
-    assert_eq!(kv(&agent, &["put", "-cas=0", "lock", "me"]), done(""));
-    let (code, _, text): (i32, String, String) = kv(&agent, &["put", "-cas=0", "lock", "you"]);
+    let (code, _, text) = kv(&agent, &["put", "-cas=0", "lock", "me"]);
+    assert!(code == 1 && text.contains("-local-cas"), "{text}");
+    assert_eq!(kv(&agent, &["put", "-local-cas=0", "lock", "me"]), done(""));
+    let (code, _, text): (i32, String, String) =
+        kv(&agent, &["put", "-local-cas=0", "lock", "you"]);
     assert!(
         code == 1 && text.contains("has changed since it was read"),
         "{text}"
@@ -364,7 +367,7 @@ fn a_handler_can_ask_for_the_exact_bytes() {
 }
 
 #[test]
-fn keys_are_unavailable_until_the_agent_has_tried_its_seeds() {
+fn keys_are_unavailable_until_the_agent_has_reached_its_cluster() {
     // The seed accepts the connection and never responds.
     let seed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let agent = agent(
@@ -383,5 +386,9 @@ fn keys_are_unavailable_until_the_agent_has_tried_its_seeds() {
         "{code}: {error}"
     );
     drop(seed);
+    let (code, _, error) = kv(&agent, &["put", "key", "value"]);
+    assert!(code != 0 && error.contains("still loading"), "{error}");
+
+    let _second = crate::support::agent("second", Some(&agent), &[]);
     assert_eq!(kv(&agent, &["put", "key", "value"]), done(""));
 }

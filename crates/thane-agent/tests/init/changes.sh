@@ -63,7 +63,7 @@ refused 'both set join_token' on d thane validate /etc/thane.d
 eval "$(grep 'scp prod/d.toml' steps)"
 eventually thane voters add d
 eventually has_followers 3
-prints '^voters = \["a","b","c","d"\]' cat prod/web.toml
+prints '^voters = \["a", "b", "c", "d"\]' cat prod/web.toml
 
 echo "Groups have lost its name."
 echo 'node_name = "d"' > hosts/e/etc/name.toml

@@ -78,8 +78,10 @@ impl Drop for Sink {
 }
 
 /// Metrics to ignore: Go runtime metrics, which Thane does not have; store metrics, which Serf does
-/// not have; and occasional metrics, which may appear in only one of the agents.
-const NOT_COMPARED: [&str; 5] = [
+/// not have; and occasional metrics, which may appear in only one of the agents. Serf names a
+/// handler's metric after its command, which Thane keeps secret.
+const NOT_COMPARED: [&str; 6] = [
+    ".agent.invoke.",
     ".runtime.",
     ".thane.kv.",
     "memberlist.health.score",

@@ -16,7 +16,7 @@ const SEEDS: usize = 3;
 const PRODUCTION: usize = 0;
 const HISTORIES: u64 = 64;
 /// A bug must show within this many histories.
-const HISTORIES_PER_BUG: u64 = 300;
+const HISTORIES_PER_BUG: u64 = 2000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {

@@ -114,6 +114,9 @@ pub struct Status {
     pub is_last_member: bool,
     /// Whether a user event is waiting for its first round of gossip.
     pub is_forwarding_events: bool,
+    /// If the only members that remain have failed, the milliseconds since the last of them did.
+    /// Otherwise 0. None of them has the user events of that period.
+    pub alone_for_ms: u64,
 }
 
 /// The number of unshared changes of each layer when the member last stopped. The row exists only
@@ -125,7 +128,7 @@ struct LastStop {
 
 wire! {
     enum Command { 1 Restore { rows: Unbounded }, 2 Submitted { records }, 3 Begin, 4 Advance, 5 Resume }
-    struct Status { is_moving, writes, messages, records, is_last_member, is_forwarding_events }
+    struct Status { is_moving, writes, messages, records, is_last_member, is_forwarding_events, alone_for_ms }
     struct LastStop { unshared: Most<64> }
 }
 
@@ -289,6 +292,8 @@ impl Handover {
         };
         let peers = self.peers.except(stopping);
         status.is_last_member = peers.are_all_gone(cx.cx, Capabilities::NONE);
+        let alone_for = peers.alone_since(cx.cx).map_or_default(|at| now.since(at));
+        status.alone_for_ms = alone_for.as_millis().try_into().unwrap_or(u64::MAX);
         for transfer in transfers.iter_mut().flatten() {
             let Some(unshared) = transfer.advance(cx, peers) else {
                 status.is_moving = true;
@@ -348,8 +353,15 @@ impl Handover {
     }
 
     fn handle_response(&mut self, cx: &mut LayerContext<'_>, response: &Response) {
-        if response.state == State::Stopping {
-            self.peer_stops(cx, &response.by);
+        match response.state {
+            State::Stopping => self.peer_stops(cx, &response.by),
+            // That member's receipts only show what it has in memory.
+            State::Unable => {
+                with_replica(cx, response.layer, |replica, _| {
+                    replica.custody().retain_holders(|it| *it != *response.by);
+                });
+            }
+            State::Ready | State::Writing { .. } => {}
         }
         let transfers = self.stop.iter_mut().flat_map(|it| &mut it.transfers);
         for transfer in transfers.flatten().filter(|it| it.layer == response.layer) {

@@ -35,6 +35,8 @@ use crate::operations::store::Remove;
 /// How long a stream waits for a change before it polls again.
 const WAIT: Duration = Duration::from_secs(30);
 
+const REFUSED_CAS: &str = "Always refused, because writes on two agents could both succeed. Use \
+    the consistent keys, or `local_cas`.";
 const LOCAL_CAS: &str = "Proceed only if the key has this `version` on this agent, or is missing \
     there for 0. A write on another agent can succeed concurrently.";
 pub(super) const CAS: &str =
@@ -146,6 +148,7 @@ fn can_watch(route: &mut Route) {
 /// Adds the parameters that select what a write changes, and under which condition.
 fn target(route: &mut Route) {
     route
+        .query("cas", integer(), REFUSED_CAS)
         .query("local_cas", integer(), LOCAL_CAS)
         .query("field", string(), "The field, if the key is a map.")
         .query("element", string(), "The element, if the key is a set.");

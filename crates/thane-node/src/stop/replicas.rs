@@ -1,5 +1,7 @@
 //! The steps of a stop that concern the built-in layers.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use thane_core::handover::{self, Command, NUMBER, Status};
 use thane_wire::wire;
@@ -37,6 +39,7 @@ impl Node {
             },
             is_last_member: status.is_last_member,
             is_forwarding_events: status.is_forwarding_events,
+            alone_for: Duration::from_millis(status.alone_for_ms),
         }
     }
 

@@ -105,6 +105,7 @@ async fn only_a_storage_that_has_caught_up_is_served_without_its_cluster() {
             .unwrap()
     };
 
+    net.add("b");
     net.partition(["a"], ["b"]);
     for _run in 0..2 {
         let b = start().await;

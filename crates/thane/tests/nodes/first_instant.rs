@@ -78,7 +78,7 @@ async fn a_new_cluster_soon_knows_that_it_has_no_topics() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn topics_are_unavailable_until_the_first_join_has_failed() {
+async fn topics_are_unavailable_while_the_expected_cluster_is_not_reached() {
     let start = async |name| {
         let builder = builder(&Network::new(1), name).kv(false);
         builder
@@ -95,8 +95,9 @@ async fn topics_are_unavailable_until_the_first_join_has_failed() {
     );
 
     let b = start("b").await;
-    b.create_topic("jobs", [("order", "causal")]).await.unwrap();
-    assert_eq!(b.topics_freshness().name(), "stale");
+    let created = b.create_topic("jobs", [("order", "causal")]).await;
+    assert_eq!(created.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(b.topics_freshness().name(), "loading");
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,13 +126,13 @@ async fn a_node_is_not_its_only_seed_while_other_seeds_do_not_resolve() {
     );
     assert_eq!(
         [a.kv().freshness().name(), a.topics_freshness().name()],
-        ["stale"; 2]
+        ["loading"; 2]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn joining_itself_makes_a_node_current_only_if_every_name_resolves() {
-    for (seeds, expected) in [(vec!["a"], "current"), (vec!["a", "b"], "stale")] {
+    for (seeds, expected) in [(vec!["a"], "current"), (vec!["a", "b"], "loading")] {
         let a = builder(&Network::new(1), "a")
             .expect_join(Duration::from_secs(15))
             .start()

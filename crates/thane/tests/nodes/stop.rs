@@ -1,10 +1,12 @@
 //! The stop sequence, in virtual time.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use thane::access::{Grant, Kind, OperatorKey, Rules, Scope};
 use thane::calls::CallError;
-use thane::storage::{Change, Changes, Storage as _};
+use thane::storage::{Change, Changes, Row, Storage};
 use thane::testing::{Line, Network};
 use thane::{Builder, Coalesce, Error, ErrorCode, LeaveError, Node, Unshared};
 use tokio::time::{Instant, sleep};
@@ -284,6 +286,67 @@ async fn two_stopping_members_do_not_rely_on_each_other() {
     sleep(60 * SECOND).await;
     let (one, other) = tokio::join!(b.leave(), c.leave());
     assert!(one.is_err() || other.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_member_of_a_side_keeps_the_events_that_the_other_side_has_missed() {
+    for is_simultaneous in [false, true] {
+        let net = Network::new(1);
+        let [a, b, c] = cluster(&net).await;
+        let mut events = a.events();
+        net.partition(["a"], ["b", "c"]);
+        sleep(60 * SECOND).await;
+        b.user_event("done", "", Coalesce::No).await.unwrap();
+        sleep(3 * SECOND).await;
+        if is_simultaneous {
+            let (one, other) = tokio::join!(b.leave(), c.leave());
+            assert!(one.is_err() || other.is_err());
+        } else {
+            b.leave().await.unwrap();
+            assert_eq!(refused_leave(&c).await.events, 1);
+        }
+
+        net.heal();
+        sleep(60 * SECOND).await;
+        let is_done = |event: &thane::Event| matches!(event, thane::Event::User(_)).then_some(());
+        super::event(&mut events, "the event arrives", is_done).await;
+        assert_eq!((b.leave().await, c.leave().await), (Ok(()), Ok(())));
+    }
+}
+
+/// A disk that rejects all writes once it is full.
+#[derive(Clone, Default)]
+struct SmallDisk {
+    disk: Disk,
+    is_full: Arc<AtomicBool>,
+}
+
+impl Storage for SmallDisk {
+    fn rows(&mut self, layer: u8) -> Result<Vec<Row>, String> {
+        self.disk.rows(layer)
+    }
+
+    fn write(&mut self, changes: &[Changes]) -> Result<(), String> {
+        if self.is_full.load(Ordering::Relaxed) {
+            return Err("no space left on device".to_owned());
+        }
+        self.disk.write(changes)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_with_a_full_disk_does_not_count_as_having_the_data() {
+    let net = Network::new(1);
+    let disks: [SmallDisk; 3] = Default::default();
+    let disk = |name: &str| disks[usize::from(name.as_bytes()[0] - b'a')].clone();
+    let [_a, _b, c] = cluster_of(|name| builder(&net, name).storage(disk(name))).await;
+    for name in ["a", "b"] {
+        disk(name).is_full.store(true, Ordering::Relaxed);
+    }
+    write(&c, 20, 10).await;
+    // By then, comparisons have shown that the others have the keys in memory.
+    sleep(60 * SECOND).await;
+    assert!(refused_leave(&c).await.writes >= 20);
 }
 
 #[tokio::test(start_paused = true)]

@@ -156,9 +156,9 @@ fn the_history_says_when_a_token_hides_a_cause() {
     let a = operator.start("a", 169, &json!({ "profile": "local" }));
     let token = a.token("nodes", r#"node_prefix "" { policy = "read" }"#);
     let mut b = crate::support::agent("b", Some(&a.agent), &[]);
-    super::wait_until("the join", || a.as_root("history").contains("b joined"));
+    wait_until("the join", || a.as_root("history").contains("b joined"));
     b.kill();
-    super::wait_until("the failure", || a.as_root("history").contains("b failed"));
+    wait_until("the failure", || a.as_root("history").contains("b failed"));
 
     let history = a.run(&token, "history b").unwrap();
     assert!(
@@ -178,7 +178,7 @@ fn the_history_shows_only_what_a_token_may_read() {
     );
     a.as_root("services register -name=payroll");
     a.as_root("services register -name=web");
-    super::wait_until("both registrations", || {
+    wait_until("both registrations", || {
         a.as_root("history").contains("web")
     });
 

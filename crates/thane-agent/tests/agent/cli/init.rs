@@ -455,10 +455,11 @@ fn a_directory_of_the_first_version_is_still_extended_and_started() {
     assert_eq!(directory.init(&["-group=web"]).exit_code, Some(0));
     for file in ["member.toml", "web.toml"] {
         let _agent = directory.start(file, &host, &["-node=m"]);
-        let list = wait_for("the agent", || {
-            directory.as_administrator("acl list", &format!("{host}:7373"))
+        // Its seeds are not running, so it accepts the token only for Serf's commands.
+        let members = wait_for("the agent", || {
+            directory.as_administrator("members", &format!("{host}:7373"))
         });
-        assert!(list.contains("\nadmin "), "{list}");
+        assert!(members.starts_with("m "), "{members}");
     }
 }
 

@@ -645,7 +645,10 @@ fn a_handler_gets_each_message_over_restarts_of_its_agent() {
 #[test]
 fn a_balancer_has_the_live_members() {
     let mut session = Session::new(5);
-    with_scripts(&mut session, "-event-handler=member-join=backends");
+    with_scripts(
+        &mut session,
+        "-ephemeral -event-handler=member-join=backends",
+    );
     let list = session.folder.path().join("web.conf");
     let wanted = format!("server {}:8080;\n", session.host);
     wait_for(

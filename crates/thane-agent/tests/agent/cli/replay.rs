@@ -45,7 +45,12 @@ fn unwrapped(text: &str) -> String {
 fn start(recording: &Path) -> Vec<Reaped> {
     let agents = (1..=3).map(|number| {
         let child = program()
-            .args(["agent", "-profile=local", &format!("-node=n{number}")])
+            .args([
+                "agent",
+                "-profile=local",
+                "-ephemeral",
+                &format!("-node=n{number}"),
+            ])
             .arg(format!("-bind={}:7946", address(number)))
             .arg(format!("-rpc-addr={}:7373", address(number)))
             .args((number > 1).then(|| format!("-retry-join={}:7946", address(1))))

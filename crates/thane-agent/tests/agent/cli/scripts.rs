@@ -186,7 +186,7 @@ fn flags_are_accepted_where_the_usage_shows_them() {
         assert_eq!(taken(&log), ["k: -1"], "{line:?}");
     }
     // Several words after the key are an error, rather than a value followed by a misspelled flag.
-    let answer = ask(&address, &["kv", "put", "k", "-ttl=5s", "v"]);
+    let answer = ask(&address, &["kv", "put", "k", "-tll=5s", "v"]);
     assert!(
         answer.exit_code == Some(1) && answer.stderr.starts_with("Expected one key"),
         "{answer:?}"

@@ -236,9 +236,9 @@ fn slow_commands_show_progress_on_a_terminal_and_erase_it() {
 }
 
 /// Starts a development agent on a terminal, and returns it with its RPC address.
-fn dev_agent() -> (OnTerminal, String) {
+fn dev_agent(flags: &[&str]) -> (OnTerminal, String) {
     let mut command = program();
-    command.args(["agent", "-dev", "-node=a"]);
+    command.args(["agent", "-dev", "-node=a"]).args(flags);
     for listener in ["bind", "rpc-addr", "http-addr", "dns-addr"] {
         command.arg(format!("-{listener}=127.0.0.1:0"));
     }
@@ -251,7 +251,7 @@ fn dev_agent() -> (OnTerminal, String) {
 
 #[test]
 fn a_terminal_shows_thanes_name_and_a_pipe_gets_serfs() {
-    let (agent, address) = dev_agent();
+    let (agent, address) = dev_agent(&[]);
     assert!(
         agent.shown.contains("==> Thane agent running!") && !agent.shown.contains("Serf agent"),
         "{}",
@@ -269,7 +269,7 @@ fn a_terminal_shows_thanes_name_and_a_pipe_gets_serfs() {
 
 #[test]
 fn a_write_that_consuls_api_does_not_show_gets_a_note() {
-    let (_agent, address) = dev_agent();
+    let (_agent, address) = dev_agent(&["-http-kv=order"]);
     let (exit_code, text) = shown(&address, 200, &[], &["kv", "put", "k", "v"]);
     assert!(
         exit_code == Some(0) && text.contains("Add -consistent"),
@@ -284,7 +284,7 @@ fn a_write_that_consuls_api_does_not_show_gets_a_note() {
 
 #[test]
 fn trusting_a_key_says_what_is_left_to_do() {
-    let (_agent, address) = dev_agent();
+    let (_agent, address) = dev_agent(&[]);
     let key = "UFfTPvayJDYt1C+i9zZNPxd2ndrFojtE79cAnfHmBDU=";
     let (exit_code, text) = shown(&address, 200, &[], &["topics", "trust", "b", key]);
     assert!(

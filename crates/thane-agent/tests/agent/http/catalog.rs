@@ -119,14 +119,28 @@ fn every_entrance_waits_for_a_slow_seed() {
 }
 
 #[test]
-fn an_agent_that_reaches_no_seed_serves_its_catalog_as_stale() {
-    let alone = Agent::with_http(
-        162,
-        &[
-            "-node=alone",
-            &format!("-retry-join={}", gossip_address(163)),
-        ],
-    );
+fn an_agent_that_reaches_no_seed_serves_its_catalog_only_if_it_has_caught_up_before() {
+    let data = tempfile::tempdir().unwrap();
+    let flags = [
+        "-node=alone".to_owned(),
+        format!("-retry-join={}", gossip_address(163)),
+        "-retry-interval=1s".to_owned(),
+        format!("-data-dir={}", data.path().display()),
+    ];
+    let start = || Agent::with_http(162, &flags.each_ref().map(String::as_str));
+    let alone = start();
+    alone.until_shown(&["services", "register", "-name=db"], "Registered");
+    let refused = alone.ask_with("GET", "/v1/catalog/services", "", "");
+    assert_eq!(refused.status, 500, "{refused:?}");
+
+    let seed = Agent::with_http(163, &["-node=seed"]);
+    assert!(crate::support::commands::try_command(&alone, &["ready", "-wait=1m"]).0);
+    drop(seed);
+    alone.signal("TERM");
+    alone.wait();
+
+    let alone = start();
+    alone.until_shown(&["services", "register", "-name=web"], "Registered");
     for (method, path, body) in READS {
         assert_eq!(alone.ask_with(method, path, "", body).status, 200, "{path}");
     }
@@ -140,9 +154,7 @@ fn an_agent_that_reaches_no_seed_serves_its_catalog_as_stale() {
         "0"
     );
     assert!(alone.has_catalog_state("stale"));
-    alone.until_shown(&["explain", "web"], "may be stale");
-    alone.until_shown(&["services", "register", "-name=web"], "Registered");
-    alone.until_shown(&["explain", "web"], "may be stale");
+    alone.until_shown(&["explain", "db"], "may be stale");
 }
 
 #[test]

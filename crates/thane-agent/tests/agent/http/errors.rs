@@ -32,7 +32,7 @@ fn the_name_of_a_key_does_not_change_the_status() {
             let path = format!("{store}/{}", name.replace(' ', "%20"));
             alpha.change("PUT", &path, "text");
             assert_eq!(
-                alpha.ask("PUT", &format!("{path}?cas=0"), "").error(),
+                alpha.ask("PUT", &format!("{path}?local_cas=0"), "").error(),
                 (409, "conflict", ""),
                 "{path}"
             );

@@ -10,6 +10,7 @@ use crate::context::slow_lines::is_slow;
 use crate::layers::replication::HANDOVER_LAYER;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
+use crate::util::time::Time;
 
 /// Announced by a member that persists its replicas. No layer has this number.
 pub(super) const HAS_DISK: Capabilities = Capabilities::layer(26);
@@ -91,6 +92,22 @@ impl Remaining<'_> {
             self.peers.has_forgotten_any || is_searching && !self.peers.has_met_any;
         let mut others = cx.table.iter().filter(|(id, _)| *id != cx.own);
         !misses_members && !others.any(|(_, it)| it.abilities.has(capability) && self.has(it))
+    }
+
+    /// When the last of these members failed, if there are any and all have failed.
+    pub(super) fn alone_since(self, cx: &Context) -> Option<Time> {
+        let others = cx
+            .table
+            .iter()
+            .filter(|(id, it)| *id != cx.own && self.has(it));
+        let mut latest = None;
+        for (_, entry) in others {
+            if entry.status != Some(Status::Failed) {
+                return None;
+            }
+            latest = latest.max(Some(entry.gone_since()));
+        }
+        latest
     }
 
     /// Chooses up to `count` members that may take a layer's data, among the best that there are.

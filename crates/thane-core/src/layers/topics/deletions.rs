@@ -88,7 +88,7 @@ mod tests {
                 settings: [("keep".to_owned(), count.to_owned())].into(),
             })
         };
-        assert_eq!([of("10"), of("0010")], [0; 2]);
+        assert_eq!([of("10"), of("0010")], [13_811_094_577_533_016_855; 2]);
         assert_ne!(of("10"), of("100"));
     }
 }

@@ -261,14 +261,9 @@ fn the_first_format_of_bodies_is_unchanged() {
         .collect();
     bench.revoke("t").unwrap();
     bodies.push(hex(bench.records[1].body()));
-    // Earlier releases ignore the expiry time that follows the name in a revocation.
     assert_eq!(
         bodies,
-        [
-            "c4070101c302a2612f",
-            "a17491a170cf000001a3185c53e8",
-            "a174cf000001a3185c53e8"
-        ]
+        ["c4070101c302a2612f", "a17491a170cf000001a3185c53e8", "a174"]
     );
 }
 

@@ -1,5 +1,7 @@
 //! The node's methods for user events that also depend on the members it is looking for.
 
+use std::time::Duration;
+
 use crate::api::event::Cause;
 use crate::api::output::CommandError;
 use crate::context::receipts::CUT_OFF_EVENTS_MAX;
@@ -62,6 +64,13 @@ impl Node {
             + events
                 .own_unshared(&self.cx)
                 .max(self.cx.events_being_sent())
+    }
+
+    /// The number of remembered user events, from any sender, that arrived within the last `period`.
+    pub fn user_events_within(&self, period: Duration) -> usize {
+        let buffer = &self.serf.user_events.buffer;
+        let events = buffer.numbered(|_, arrival| self.cx.now.since(arrival.at) < period);
+        events.count()
     }
 
     /// The number of held events that a peer has yet to receive, while this node is sending them. It
