@@ -194,7 +194,7 @@ func TestKeysAreInferredIfTheAgentDoesNotReportThem(t *testing.T) {
 
 func TestKVIsTheStoreAndWarnsOnceIfTheAgentUsesTheConsistentKeys(t *testing.T) {
 	settle()
-	for agent, count := range map[*agent]int{dev: 0, a: 1} {
+	for agent, count := range map[*agent]int{dev: 1, a: 1} {
 		client, warnings := agent.logged()
 		put(client.KV, "deprecated", "1")
 		equal(t, list(client.KV, "deprecated"), []thane.Entry{must(client.Store.Get(ctx, "deprecated"))})
@@ -235,7 +235,14 @@ func TestATransactionAppliesAllEditsOrNone(t *testing.T) {
 func TestKeysRoundTripAndCheckVersions(t *testing.T) {
 	settle()
 	const key = "trip/../a b?c#d%2F+é/"
-	for _, keys := range []thane.Keys{a.Store, a.Consistent, dev.Store, dev.Consistent} {
+	for i, keys := range []thane.Keys{a.Store, a.Consistent, dev.Store, dev.Consistent} {
+		ifVersion := thane.IfVersion
+		if isStore := i%2 == 0; isStore {
+			if keys.Put(ctx, key, nil, thane.IfVersion("0")) == nil {
+				t.Error("the store accepted a comparison across members")
+			}
+			ifVersion = thane.IfLocalVersion
+		}
 		get := func() (thane.Entry, error) { return keys.Get(ctx, key) }
 		for _, value := range []string{"", `{"text": "a"}`, "\xff\x00"} {
 			put(keys, key, value)
@@ -243,12 +250,12 @@ func TestKeysRoundTripAndCheckVersions(t *testing.T) {
 			equal(t, []string{entry.Key, string(entry.Value)}, []string{key, value})
 			equal(t, list(keys, "trip/"), []thane.Entry{entry})
 		}
-		failsWith(t, retry(func() error { return keys.Put(ctx, key, nil, thane.IfVersion("0")) }), thane.ErrConflict)
-		if keys.Put(ctx, key, nil, thane.IfVersion("")) == nil {
+		failsWith(t, retry(func() error { return keys.Put(ctx, key, nil, ifVersion("0")) }), thane.ErrConflict)
+		if keys.Put(ctx, key, nil, ifVersion("")) == nil {
 			t.Error("an empty version was accepted")
 		}
 		version := must(retryValue(get)).Version
-		equal(t, must(retryValue(func() (bool, error) { return keys.Remove(ctx, key, thane.IfVersion(version)) })), true)
+		equal(t, must(retryValue(func() (bool, error) { return keys.Remove(ctx, key, ifVersion(version)) })), true)
 		equal(t, must(retryValue(func() (bool, error) { return keys.Remove(ctx, key) })), false)
 		_, err := retryValue(get)
 		failsWith(t, err, thane.ErrNotFound)

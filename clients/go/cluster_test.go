@@ -162,7 +162,7 @@ func (n *agent) unix() string { return "unix://" + filepath.Join(n.directory, "h
 func (n *agent) start() {
 	log := must(os.Create(filepath.Join(n.directory, "log")))
 	defer log.Close()
-	flags := []string{"agent", "-node=" + n.name, "-bind=" + n.gossip, "-rpc-addr=" + n.rpc, "-dns-addr=" + n.dns,
+	flags := []string{"agent", "-ephemeral", "-node=" + n.name, "-bind=" + n.gossip, "-rpc-addr=" + n.rpc, "-dns-addr=" + n.dns,
 		"-http-addr=" + strings.TrimPrefix(n.url(), "http://") + "," + n.unix()}
 	n.process = exec.Command(program, append(flags, n.flags...)...)
 	n.process.Dir, n.process.Stdout, n.process.Stderr = n.directory, log, log

@@ -68,8 +68,8 @@ async def work() -> None:
             item, _, amount = job.value.decode(errors="replace").partition("=")
             database.execute("REPLACE INTO prices VALUES (?, ?)", [item, amount])
             await thane.publish("shop-prices", item)
-            if await thane.consistent.delete(claim, cas=versions[claim]):
-                await thane.store.count("shop/jobs-done")
+            await thane.consistent.delete(claim, cas=versions[claim])
+            await thane.store.count("shop/jobs-done")
 
 
 async def lead() -> None:

@@ -76,6 +76,9 @@ class Background(Generic[T]):
         except Exception as error:
             self._outcome.put(error)
 
+    def done(self) -> bool:
+        return not self._outcome.empty()
+
     def result(self) -> T:
         outcome = self._outcome.get(timeout=PATIENCE)
         if isinstance(outcome, Exception):
@@ -134,7 +137,7 @@ class Agent:
         tied_to_us = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
         http = f"{self.url if self.token else self.http},{self.unix}"
         addresses = [f"-bind={self.gossip}", f"-rpc-addr={self.rpc}", f"-http-addr={http}", f"-dns-addr={self.dns}"]
-        command = [*tied_to_us, str(PROGRAM), "agent", f"-node={self.name}", *addresses, *self.flags]
+        command = [*tied_to_us, str(PROGRAM), "agent", "-ephemeral", f"-node={self.name}", *addresses, *self.flags]
         with (self.directory / "log").open("ab") as log:
             self.process = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log)
         wait_for(f"{self.name} to start", self._is_up)

@@ -408,7 +408,10 @@ class Keys(ClusterTest):
                 self.assertTrue(retry(partial(agent.connect().keys.get, "inferred")))
 
     def test_kv_is_the_store_and_warns_once_if_the_agent_uses_the_consistent_keys(self) -> None:
-        for agent, warnings in [(dev, 0), (a, 1)]:
+        plain = Agent("storing", cluster.directory)
+        self.addCleanup(plain.kill)
+        plain.start()
+        for agent, warnings in [(plain, 0), (dev, 1), (a, 1)]:
             client = agent.connect()
             with mock.patch.object(logging.getLogger("thane"), "warning") as warning:
                 client.kv.put("deprecated", "1")
@@ -434,18 +437,22 @@ class Keys(ClusterTest):
 
     def test_keys_round_trip_and_check_versions(self) -> None:
         key = "trip/../a b?c#d%2F+é/"
-        for keys in [a.client.store, a.client.consistent, dev.client.store, dev.client.consistent]:
+        self.assertRaisesRegex(ThaneError, "could both succeed", a.client.store.put, key, "new", cas="0")
+        spaces = [a.client.store, a.client.consistent, dev.client.store, dev.client.consistent]
+        for keys, is_local in zip(spaces, [True, False, True, False], strict=True):
             self.assertIsNone(retry(partial(keys.get, key)))
             for value in [b"", b'{"text": "a"}', b"\xff\x00" * 20_000]:
                 retry(partial(keys.put, key, value))
                 [entry] = retry(partial(keys.list, "trip/"))
                 self.assertEqual((entry.key, entry.value), (key, value))
                 self.assertEqual(retry(partial(keys.get, key)), entry)
-            self.assertRaises(ConflictError, retry, partial(keys.put, key, "new", cas="0"))
+            create = partial(keys.put, local_cas="0") if is_local else partial(keys.put, cas="0")
+            self.assertRaises(ConflictError, retry, partial(create, key, "new"))
             self.assertRaises(ValueError, keys.put, key, "new", cas="")
             for invalid in [0, 5, None, [1]]:
                 self.assertRaises(TypeError, keys.put, key, invalid)
-            self.assertIs(retry(partial(keys.delete, key, cas=entry.version)), True)
+            cas, local_cas = (None, entry.version) if is_local else (entry.version, None)
+            self.assertIs(retry(partial(keys.delete, key, cas=cas, local_cas=local_cas)), True)
             self.assertIs(retry(partial(keys.delete, key)), False)
             self.assertIsNone(retry(partial(keys.get, key)))
 
@@ -510,9 +517,9 @@ class Keys(ClusterTest):
         with agent.killed():
             shutil.rmtree(agent.directory / "data")
             agent.flags.append(f"-retry-join={Agent('absent', cluster.directory).gossip}")
-        for key in ["first", "second"]:
-            retry(partial(agent.client.store.put, key, "1"))
-            self.assertEqual([change.key for change in take(watch).result()], [key])
+        changes = take(watch)
+        self.assertRaisesRegex(UnavailableError, "still loading", agent.client.store.list)
+        self.assertFalse(changes.done())
         watch.close()
 
 

@@ -15,11 +15,12 @@ pub fn flags() -> FlagSet {
     with_format(FlagSet::new(
         "keygen",
         "Generate an encryption key",
-        "Generates a random key for 'thane agent -encrypt', which encrypts the traffic between \
-         agents. All agents in a cluster need the same key.",
+        "Generates a random key for the setting encrypt_key, which encrypts the traffic between \
+         agents. All agents in a cluster need the same key. Keep it in a file, because other users \
+         of a host can see the flags of 'thane agent'.",
     ))
-    .example("thane keygen >cluster.key")
-    .example("thane agent -encrypt=$(cat cluster.key)")
+    .example(r#"(umask 077; echo "encrypt_key = '$(thane keygen)'" >key.toml)"#)
+    .example("thane agent -config-file=key.toml")
 }
 
 /// Prints a new key. Arguments are ignored, as in Serf.

@@ -30,9 +30,8 @@ impl Machine {
 
     pub(crate) fn is_simulated(&self) -> bool {
         #[cfg(feature = "testing")]
-        if self.simulated.is_some() {
-            return true;
-        }
+        return self.simulated.is_some();
+        #[cfg(not(feature = "testing"))]
         false
     }
 

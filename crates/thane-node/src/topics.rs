@@ -40,7 +40,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::ErrorKind;
 #[doc(hidden)]
 #[deprecated(note = "renamed to Delivery")]
 pub use thane_core::topics::Delivery as Item;

@@ -1,6 +1,6 @@
 //! The check that whatever was acknowledged is still there.
 //!
-//! A writer at each agent creates [items](Item) of every [kind](Kind), and never changes or deletes
+//! A writer at each agent creates items of every kind, and never changes or deletes
 //! one. An [audit](Durability::audit) then looks for each acknowledged item at each agent. Only a
 //! [waiver](Waiver) excuses a missing item.
 

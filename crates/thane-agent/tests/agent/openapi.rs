@@ -328,13 +328,14 @@ fn topics(client: &mut Client, agent: &Agent) {
 
 fn stores(client: &mut Client, agent: &Agent) {
     let script = r#"204 PUT STORE/color?ttl=1h blue
-                    409 PUT STORE/color?cas=0 red
+                    400 PUT STORE/color?cas=0 red
+                    409 PUT STORE/color?local_cas=0 red
                     204 PUT STORE/binary {"base64": "/w=="}
                     204 PUT STORE/map {"map": {"a": "1", "b": {"base64": "/w=="}}}
                     204 PUT STORE/map?field=c {"text": "3"}
                     204 PUT STORE/set?element=a
                     200 POST STORE/counter?by=2
-                    204 POST STORE [{"key": "dir/a", "action": "put", "value": "1", "cas": "0", "ttl": "1h"}]
+                    204 POST STORE [{"key": "dir/a", "action": "put", "value": "1", "local_cas": "0", "ttl": "1h"}]
                     200 GET STORE
                     200 GET STORE/color
                     200 GET STORE/color?raw

@@ -473,6 +473,6 @@ fn commands_forget_old_tokens_and_keep_the_valid_ones() {
     operator.fails(
         &lost,
         "operator checkpoint -operator-key=@key",
-        "has not reached the other members",
+        "still loading the operator records",
     );
 }

@@ -286,7 +286,7 @@ fn as_pid_1_the_agent_reaps_the_orphans_of_handlers() {
         client.ask(20 + number, &event("code", ""), 1);
     }
     agent.wait_until("the exit codes", |printed| {
-        printed.matches("'exit 7': exit status 7").count() == 5
+        printed.matches("'user:code#3': exit status 7").count() == 5
     });
     wait_for("five scripts to end", || {
         let log = fs::read_to_string(&path).unwrap_or_default();

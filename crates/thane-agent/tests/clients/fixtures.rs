@@ -73,6 +73,8 @@ impl Agent {
         let host = own_host(last);
         command.args([
             "agent",
+            "-insecure",
+            "-ephemeral",
             "-profile=local",
             &format!("-bind={host}"),
             &format!("-rpc-addr={host}:7373"),

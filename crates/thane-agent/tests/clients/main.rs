@@ -85,7 +85,12 @@ impl Cluster {
         .unwrap();
         let agent = |name: &str, gossip: u16, rpc: u16, more: &[String]| {
             let mut command = program();
-            command.args(["agent", "-profile=local", &format!("-node={name}")]);
+            command.args([
+                "agent",
+                "-profile=local",
+                "-ephemeral",
+                &format!("-node={name}"),
+            ]);
             command.args([
                 format!("-bind={host}:{gossip}"),
                 format!("-rpc-addr={host}:{rpc}"),

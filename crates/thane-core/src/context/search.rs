@@ -22,6 +22,10 @@ pub(crate) struct Search {
     /// The members of the previous run, until the service catalog no longer misses them.
     pub(crate) former: BTreeSet<Arc<str>>,
     /// The layers whose replicas have caught up, in this run or with the same data directory.
+    #[cfg_attr(
+        not(feature = "layers"),
+        expect(dead_code, reason = "only layers have replicas")
+    )]
     pub(crate) caught_up: BTreeSet<u8>,
     /// The progress that the layers were last notified of.
     pub(crate) reported: Progress,

@@ -240,9 +240,9 @@ impl Handover {
         }
     }
 
-    fn save(&mut self, cx: &mut LayerContext<'_>) {
+    fn save(&mut self, cx: &mut LayerContext<'_>, is_last_step: bool) {
         if self.has_disk {
-            let is_writing = self.caught_up.update(cx);
+            let is_writing = self.caught_up.update(cx, is_last_step);
             self.write_rows(cx, is_writing);
         }
     }
@@ -430,21 +430,20 @@ impl Layer for Handover {
     }
 
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _: u64, result: Result<(), String>) {
-        match result {
-            Ok(()) => self.last_stop = None,
-            Err(_) => {
-                self.caught_up.write_failed();
-                save_after(cx, RETRY_DELAY);
-            }
+        if result.is_ok() {
+            self.last_stop = None;
+        } else {
+            self.caught_up.write_failed();
+            save_after(cx, RETRY_DELAY);
         }
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
-        self.save(cx);
+        self.save(cx, false);
     }
 
     fn stopping(&mut self, cx: &mut LayerContext<'_>) {
-        self.save(cx);
+        self.save(cx, true);
         // A later retry must not remove the row that follows.
         self.last_stop = None;
         self.void_late_receipts(cx);

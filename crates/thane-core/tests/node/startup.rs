@@ -95,7 +95,7 @@ fn an_input_of_a_later_release_is_rejected() {
 
 #[test]
 #[expect(deprecated, reason = "older drivers send these commands")]
-fn a_driver_with_its_own_start_sequence_does_not_stay_loading() {
+fn a_driver_with_its_own_start_sequence_loads_only_if_it_expects_a_cluster() {
     let mut node = node();
     assert_eq!(freshness(&node), Freshness::Current);
     node.command_layer(Time::ZERO, topics::NUMBER, topics::TRACK_FRESHNESS)
@@ -118,6 +118,6 @@ fn a_driver_with_its_own_start_sequence_does_not_stay_loading() {
             .handle(bench.now, Input::Layer { layer, command });
         assert_eq!(freshness(&bench.node), Freshness::Loading, "layer {layer}");
         bench.run(2 * JOIN_TIMEOUT);
-        assert!(freshness(&bench.node).is_loaded(), "layer {layer}");
+        assert_eq!(freshness(&bench.node), Freshness::Loading, "layer {layer}");
     }
 }

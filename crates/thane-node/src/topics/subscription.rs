@@ -102,13 +102,13 @@ impl Topic {
 #[derive(Debug)]
 pub struct Messages {
     node: Weak<Inner>,
-    news: watch::Receiver<()>,
+    pub(super) news: watch::Receiver<()>,
     topic: Arc<str>,
     from: StartAt,
     /// The task that finds out what [`StartAt::Now`] stands for.
     start: Option<JoinHandle<Result<StartAt, CommandError>>>,
     /// Items that were read ahead, each with the cursor that follows it.
-    read: VecDeque<(Delivery, Cursor)>,
+    pub(super) read: VecDeque<(Delivery, Cursor)>,
     /// The cursor after the last item that was returned.
     cursor: Cursor,
     /// The version vector at that cursor, once it has been requested.
@@ -202,7 +202,7 @@ impl Messages {
     }
 
     /// Reads ahead. Returns false if there is nothing new.
-    async fn read_on(&mut self) -> Result<bool, CommandError> {
+    pub(super) async fn read_on(&mut self) -> Result<bool, CommandError> {
         if !self.read.is_empty() {
             return Ok(true);
         }
@@ -287,7 +287,7 @@ impl Messages {
         }
     }
 
-    async fn ask_to_resume(
+    pub(super) async fn ask_to_resume(
         &self,
         from: PortableCursor,
         (count, bytes): (u32, u32),
@@ -332,9 +332,9 @@ impl Messages {
 }
 
 /// The fields of [`TopicAnswer::Resumed`].
-struct Resumed {
-    start: PortableCursor,
-    moved: Option<Moved>,
-    items: Vec<(Delivery, Cursor)>,
-    next: Cursor,
+pub(super) struct Resumed {
+    pub(super) start: PortableCursor,
+    pub(super) moved: Option<Moved>,
+    pub(super) items: Vec<(Delivery, Cursor)>,
+    pub(super) next: Cursor,
 }

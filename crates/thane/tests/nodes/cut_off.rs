@@ -226,9 +226,15 @@ async fn a_member_that_died_during_the_partition_is_dropped_after_it() {
 #[tokio::test(start_paused = true)]
 async fn a_restarted_node_does_not_deny_the_services_of_its_former_members() {
     const TIMEOUT: Duration = Duration::from_secs(120);
+    // Without a storage, the node would not know that it has ever caught up.
+    let disk = super::external::Disk::default();
     let builder = |net: &Network, name: &str| {
         let builder = builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"));
-        builder.configure(|config| config.reconnect_timeout = TIMEOUT)
+        let builder = builder.configure(|config| config.reconnect_timeout = TIMEOUT);
+        match name {
+            "n0" => builder.storage(disk.clone()),
+            _ => builder,
+        }
     };
     let net = Network::new(1);
     let _nodes = cluster(&net, 3, builder).await;

@@ -120,7 +120,7 @@ fn every_entrance_waits_for_a_slow_seed() {
 
 #[test]
 fn an_agent_that_reaches_no_seed_serves_its_catalog_only_if_it_has_caught_up_before() {
-    let data = tempfile::tempdir().unwrap();
+    let data = tempdir().unwrap();
     let flags = [
         "-node=alone".to_owned(),
         format!("-retry-join={}", gossip_address(163)),
@@ -133,7 +133,8 @@ fn an_agent_that_reaches_no_seed_serves_its_catalog_only_if_it_has_caught_up_bef
     let refused = alone.ask_with("GET", "/v1/catalog/services", "", "");
     assert_eq!(refused.status, 500, "{refused:?}");
 
-    let seed = Agent::with_http(163, &["-node=seed"]);
+    let bind = format!("-bind={}", gossip_address(163));
+    let seed = Agent::with_http(163, &["-node=seed", &bind]);
     assert!(crate::support::commands::try_command(&alone, &["ready", "-wait=1m"]).0);
     drop(seed);
     alone.signal("TERM");

@@ -555,7 +555,7 @@ fn an_export_is_imported_into_the_keys_that_consul_clients_use() {
         ),
         (
             export.replace("\"value\"", "\"valve\""),
-            "missing field `value`",
+            "the unknown field 'valve'",
         ),
     ] {
         expect(

@@ -6,8 +6,9 @@ use std::io;
 use anyhow::bail;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::de::{Error as _, IgnoredAny};
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
+use serde_json::{Map, Value};
 use thane_term::output::Failure;
 
 use super::{NOTHING_IMPORTED, unreadable};
@@ -15,7 +16,7 @@ use super::{NOTHING_IMPORTED, unreadable};
 /// The fields that only Thane's own documents have. Their values are not base64.
 const OWN_FIELDS: [&str; 7] = ["base64", "counter", "set", "map", "ends", "time", "version"];
 
-type Fields = BTreeMap<String, IgnoredAny>;
+type Fields = Map<String, Value>;
 
 /// A key. Like `consul kv import`, this also reads the response of `GET /v1/kv/?recurse`, whose
 /// fields are capitalized.
@@ -46,6 +47,15 @@ pub(super) fn resembles_entry(line: &str) -> bool {
         && serde_json::from_str(line).is_ok_and(has_flags)
 }
 
+/// An unknown field of an entry that has no value. Ignoring it would empty the key.
+fn misspelled_value(entry: &Fields) -> Option<&String> {
+    if entry.contains_key("value") || entry.contains_key("Value") {
+        return None;
+    }
+    let is_known = |field: &str| matches!(field, "key" | "Key" | "flags" | "Flags");
+    entry.keys().find(|field| !is_known(field))
+}
+
 /// Parses the file `name`, given its first line that is not blank, and the numbered lines after it.
 pub(super) fn parse(
     name: &str,
@@ -64,6 +74,11 @@ pub(super) fn parse(
     if let Some(field) = fields.find(|field| OWN_FIELDS.contains(&field.as_str())) {
         return Err(invalid(format!(
             "This JSON array is not the output of 'consul kv export': it has the field '{field}'"
+        )));
+    }
+    if let Some(field) = entries.iter().find_map(misspelled_value) {
+        return Err(invalid(format!(
+            "An entry has no 'value', and has the unknown field '{field}'"
         )));
     }
     let keys: Vec<ConsulKey> = serde_json::from_str(&text).map_err(|error| {

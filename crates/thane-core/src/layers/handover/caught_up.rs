@@ -51,8 +51,8 @@ impl CaughtUp {
     }
 
     /// Adds the replicas that have caught up and written their contents. Returns whether any is still
-    /// writing.
-    pub(super) fn update(&mut self, cx: &mut LayerContext<'_>) -> bool {
+    /// writing. The last step of a stop writes all contents, so it does not wait for them.
+    pub(super) fn update(&mut self, cx: &mut LayerContext<'_>, is_last_step: bool) -> bool {
         if self.saved.is_none() {
             migrate(cx);
             self.is_changed = true;
@@ -65,8 +65,13 @@ impl CaughtUp {
                 let barrier = *barrier.or_insert_with(|| replica.raise_barrier(cx));
                 replica.durability(barrier)
             });
-            // The catalog has no contents on disk.
-            if matches!(durability, None | Some(Durability::Stored)) {
+            let is_stored = match durability {
+                // The catalog has no contents on disk.
+                None | Some(Durability::Stored) => true,
+                Some(Durability::Writing(_)) => is_last_step,
+                Some(Durability::Failing) => false,
+            };
+            if is_stored {
                 self.writing.remove(&layer);
                 self.is_changed |= saved.insert(layer);
             }

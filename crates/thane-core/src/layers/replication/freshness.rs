@@ -31,7 +31,6 @@ use crate::api::member::Status;
 use crate::api::notice::Level;
 use crate::context::search::{Attempt, Placing};
 use crate::layer::{Layer, LayerContext};
-use crate::layers::services;
 use crate::util::time::Time;
 
 /// Maximum number of peers to compare with if all of them are behind.
@@ -550,9 +549,7 @@ impl Judge {
 fn is_newcomer(cx: &LayerContext<'_>) -> bool {
     let search = &cx.cx.search;
     let expects_cluster = [search.seeds, search.rejoin] != [Attempt::NotConfigured; 2];
-    // The catalog never outlives a run. It denies nothing that a remembered member may have.
-    let knows_its_gaps = cx.number == services::NUMBER && search.rejoin != Attempt::NotConfigured;
-    expects_cluster && !knows_its_gaps && !search.caught_up.contains(&cx.number)
+    expects_cluster && !search.caught_up.contains(&cx.number)
 }
 
 fn remember_catching_up(cx: &mut LayerContext<'_>) {

@@ -70,6 +70,7 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
 }
 
 /// Parses `IP:PORT` in hexadecimal. The IP address consists of words in the machine's byte order.
+#[expect(clippy::host_endian_bytes, reason = "the kernel prints its own order")]
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (words, port) = text.split_once(':')?;
     let mut bytes = Vec::new();

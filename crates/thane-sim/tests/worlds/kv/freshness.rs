@@ -195,7 +195,7 @@ fn a_cluster_that_starts_from_nothing_is_current_within_a_second() {
 }
 
 #[test]
-fn a_member_that_reaches_no_seed_serves_what_it_has() {
+fn a_newcomer_that_reaches_no_seed_stays_loading() {
     let Cluster {
         mut world, hosts, ..
     } = founder(0);
@@ -203,8 +203,8 @@ fn a_member_that_reaches_no_seed_serves_what_it_has() {
     world.partition(&[host]);
     join(&mut world, host, &hosts);
     assert_eq!(freshness(&world, host), Freshness::Loading);
-    world.run_for(Duration::from_secs(16));
-    assert!(matches!(freshness(&world, host), Freshness::Stale { .. }));
+    world.run_for(2 * MINUTE);
+    assert_eq!(freshness(&world, host), Freshness::Loading);
 
     world.network_mut().heal();
     join(&mut world, host, &hosts);

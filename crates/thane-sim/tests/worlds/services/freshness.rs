@@ -171,7 +171,7 @@ fn a_seed_without_services_and_its_newcomer_are_current_without_a_retry() {
 }
 
 #[test]
-fn a_member_that_reaches_no_seed_serves_what_it_has() {
+fn a_newcomer_that_reaches_no_seed_stays_loading() {
     let Cluster {
         mut world, hosts, ..
     } = Cluster::new(0, Quality::good(), &[false]);
@@ -180,8 +180,8 @@ fn a_member_that_reaches_no_seed_serves_what_it_has() {
     world.partition(&[host]);
     join(&mut world, host, &hosts);
     assert_eq!(freshness(&world, host), Freshness::Loading);
-    world.run_for(Duration::from_secs(16));
-    assert!(matches!(freshness(&world, host), Freshness::Stale { .. }));
+    world.run_for(2 * MINUTE);
+    assert_eq!(freshness(&world, host), Freshness::Loading);
 
     world.network_mut().heal();
     join(&mut world, host, &hosts);

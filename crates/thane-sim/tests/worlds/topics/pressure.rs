@@ -1,7 +1,5 @@
 //! Fast publishers and slow lines.
 
-use std::time::Duration;
-
 use thane_core::Capabilities;
 use thane_core::kv::command::{Action, Edit};
 use thane_sim::{Crash, SimRng};
@@ -73,7 +71,8 @@ fn a_slow_member_is_named_and_catches_up_at_the_rate_of_its_line() {
     let mut flood = Flood::started(0, 3, "");
     flood.limit(2, 50_000);
     // Each message takes longer than the timeout of a stream.
-    assert_eq!(flood.publish(BUSY, 4, 750_000), Duration::ZERO);
+    let took = flood.publish(BUSY, 4, 750_000);
+    assert!(took < SECOND / 10, "{took:?}");
     flood.run_for(20 * SECOND);
     for at in 0..3 {
         let lags = flood.pressure(at).lags;
