@@ -405,6 +405,8 @@ fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
     let data_dir = format!("-data-dir={}", folders.of("a"));
     let a = agent("a", None, &[&join, &data_dir]);
     run(&a, "ready -wait=1m");
+    // The agent records that it has caught up in the background, and no command shows that.
+    std::thread::sleep(std::time::Duration::from_secs(5));
     drop(seed);
     a.signal("TERM");
     a.wait();

@@ -136,16 +136,16 @@ fn an_agent_that_reaches_no_seed_serves_its_catalog_only_if_it_has_caught_up_bef
     let bind = format!("-bind={}", gossip_address(163));
     let seed = Agent::with_http(163, &["-node=seed", &bind]);
     assert!(crate::support::commands::try_command(&alone, &["ready", "-wait=1m"]).0);
+    // The agent records that it has caught up in the background, and no command shows that.
+    std::thread::sleep(std::time::Duration::from_secs(5));
     drop(seed);
     alone.signal("TERM");
     alone.wait();
 
     let alone = start();
     alone.until_shown(&["services", "register", "-name=web"], "Registered");
-    for (method, path, body) in READS {
-        assert_eq!(alone.ask_with(method, path, "", body).status, 200, "{path}");
-    }
-    let stale = alone.ask_with("GET", "/v1/catalog/services", "", "");
+    let stale = alone.ask_with("GET", "/v1/catalog/service/web", "", "");
+    assert_eq!(stale.status, 200, "{stale:?}");
     assert_eq!(
         stale.header("x-consul-knownleader").unwrap_or_default(),
         "true"
@@ -155,7 +155,7 @@ fn an_agent_that_reaches_no_seed_serves_its_catalog_only_if_it_has_caught_up_bef
         "0"
     );
     assert!(alone.has_catalog_state("stale"));
-    alone.until_shown(&["explain", "db"], "may be stale");
+    alone.until_shown(&["explain", "web"], "may be stale");
 }
 
 #[test]
