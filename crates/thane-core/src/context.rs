@@ -27,6 +27,7 @@ pub(crate) mod queues;
 pub(crate) mod receipts;
 pub(crate) mod recent_intents;
 pub(crate) mod ring;
+pub(crate) mod saved_events;
 pub(crate) mod search;
 pub(crate) mod send_rate;
 pub(crate) mod send_window;
@@ -120,6 +121,7 @@ pub(crate) struct Context {
     /// Whether the driver has seed names.
     pub(crate) has_seeds: bool,
     pub(crate) search: search::Search,
+    pub(crate) saved_events: saved_events::SavedEvents,
     pub(crate) inherited: inherited::Inherited,
     pub(crate) fleet: Fleet,
     pub(crate) log: log::LogState,
@@ -232,6 +234,7 @@ impl Context {
             has_cluster: false,
             has_seeds: false,
             search: search::Search::default(),
+            saved_events: saved_events::SavedEvents::default(),
             inherited: inherited::Inherited::default(),
             fleet: Fleet::default(),
             log: log::LogState::default(),

@@ -187,6 +187,10 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn log_changed(&mut self, _cx: &mut LayerContext<'_>) {}
 
+    /// Called when the user events that belong on disk have changed.
+    #[doc(hidden)]
+    fn saved_events_changed(&mut self, _cx: &mut LayerContext<'_>) {}
+
     /// Returns the cluster's Raft log, if this layer knows it.
     #[doc(hidden)]
     fn raft_log(&self) -> Option<RaftLog> {

@@ -794,6 +794,7 @@ impl Node {
                 self.op_broadcast_finished(op);
             }
         }
+        self.resume_saved_events();
         self.layers.tell_changes(&mut self.cx);
         self.run_layer_requests();
         Dissemination::spread_news(&mut self.cx, &mut self.layers);

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use crate::config::Config;
 use crate::layer::rows::{Change, Changes};
 use crate::layers::cells::{self, Summary};
-use crate::layers::{kv, services, topics};
+use crate::layers::{handover, kv, services, topics};
 use crate::snapshot::Peer;
 
 /// Rows of the cells layer. The version is part of the key.
@@ -128,6 +128,7 @@ impl Plan {
             (kv::NUMBER, kv::remove_all()),
             (kv::SYSTEM_NUMBER, kv::remove_all()),
             (services::NUMBER, services::remove_external_records()),
+            (handover::NUMBER, handover::forget_cell()),
         ];
         Self {
             set_aside: Some(origin),

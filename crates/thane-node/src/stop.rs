@@ -36,9 +36,10 @@ const EVENTS_STALL_MAX: Duration = Duration::from_secs(5);
 const BATCH_STALL_MAX: Duration = Duration::from_secs(20);
 /// Maximum time for the first gossip of other members' user events. It covers two rounds on a WAN.
 const FORWARDING_LIMIT: Duration = Duration::from_secs(1);
-/// The pause between the steps of a handover is a quarter of its age, within these limits. A handover
-/// on a LAN then takes milliseconds, and a long one sends few requests.
+/// The pause between the steps of a handover is a quarter of its age, but at least this long. A
+/// handover on a LAN then takes milliseconds, and a long one sends few requests.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Maximum pause. A lost request is then repeated twice before the handover tries other members.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How long an application gets to drop a lock that it has been told is lost.
 const LOCKS_LIMIT: Duration = Duration::from_millis(500);
@@ -370,13 +371,10 @@ impl Node {
     }
 
     async fn report_unshared(&self, unshared: Unshared) {
-        let has_stored_data = unshared.writes + unshared.messages + unshared.records > 0;
-        let fate = if !has_stored_data || !self.has_disk().await {
-            "that data is lost, unless a member has received it without confirming"
-        } else if unshared.events > 0 {
-            "the user events are lost, and only this member's disk has the rest, so keep it, and start this member again"
+        let fate = if self.has_disk().await {
+            "only this member's disk has that data, so keep it, and start this member again"
         } else {
-            "only this member's disk has the stored data, so keep it, and start this member again"
+            "that data is lost, unless a member has received it without confirming"
         };
         tracing::error!(target: "thane::driver", kind = "handover_failed", "stopping although no other member has taken {unshared}; {fate}");
     }

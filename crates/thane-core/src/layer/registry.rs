@@ -224,6 +224,11 @@ impl Layers {
                 self.call(cx, number, Layer::log_changed);
             }
         }
+        if std::mem::take(&mut cx.saved_events.has_changed) {
+            for number in self.numbers() {
+                self.call(cx, number, Layer::saved_events_changed);
+            }
+        }
         let progress = cx.search_progress();
         let has_partition_check = std::mem::take(&mut cx.partition_check.has_result);
         let has_inherited = std::mem::take(&mut cx.inherited.has_changed);

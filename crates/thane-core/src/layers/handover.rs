@@ -5,12 +5,14 @@
 //! there, and waits until the receiver has it on disk (`transfer`). On every other member, it
 //! responds to those requests (`messages`), and remembers who has announced a stop (`peers`).
 //!
-//! The layer also remembers which replicas have ever caught up (`caught_up`).
+//! The layer also remembers which replicas have ever caught up (`caught_up`), and stores the user
+//! events that wait for the end of an outage (`events`).
 //!
 //! The application sends [`Command::Advance`] until the [`Status`] has an outcome. Turn the layer on
 //! with [`enable`].
 
 mod caught_up;
+mod events;
 mod messages;
 mod peers;
 mod transfer;
@@ -25,6 +27,7 @@ use bytes::Bytes;
 use thane_wire::wire::{self, Most, Unbounded, wire};
 
 use self::caught_up::CaughtUp;
+use self::events::EventRows;
 use self::messages::{Message, Request, Response, State};
 use self::peers::{HAS_DISK, Peers};
 use self::transfer::Transfer;
@@ -64,7 +67,7 @@ pub fn enable(config: &mut Config, has_disk: bool) {
     }
 }
 
-/// Removes the layer from the settings of a node that has no replicas.
+/// Removes the layer from the settings of a node that has neither replicas nor a disk.
 pub fn disable(config: &mut Config) {
     config.abilities = config.abilities.without(peers::RESPONDS | HAS_DISK);
 }
@@ -72,6 +75,15 @@ pub fn disable(config: &mut Config) {
 /// Whether [`enable`] was told of a disk.
 pub fn has_disk(config: &Config) -> bool {
     config.abilities.has(HAS_DISK)
+}
+
+/// The changes to the layer's rows for a member that moves to another cell.
+pub(crate) fn forget_cell() -> Changes {
+    let mut changes = Changes::default();
+    changes.remove_one(LAST_STOP_ROW);
+    events::remove_all(&mut changes);
+    caught_up::reset(&mut changes);
+    changes
 }
 
 /// A command from the application to the layer.
@@ -147,6 +159,7 @@ pub(crate) struct Handover {
     /// The row of the previous run, until it has been removed from the disk.
     last_stop: Option<LastStop>,
     caught_up: CaughtUp,
+    event_rows: EventRows,
     peers: Peers,
     stop: Option<Stop>,
 }
@@ -224,20 +237,26 @@ impl Handover {
         save_after(cx, Duration::ZERO);
     }
 
-    /// Removes the row of the last stop, and updates the other one.
+    /// Removes the row of the last stop, and updates the other rows.
     fn write_rows(&mut self, cx: &mut LayerContext<'_>, is_writing: bool) {
         let mut changes = Changes::default();
         if self.last_stop.is_some() {
             changes.remove_one(LAST_STOP_ROW);
         }
-        let has_changes = self.caught_up.write(&mut changes) || self.last_stop.is_some();
-        let has_failed = has_changes && cx.keep(changes.record()).is_err();
+        self.caught_up.write(&mut changes);
+        self.event_rows.write(&mut cx.cx.saved_events, &mut changes);
+        let has_failed = !changes.is_empty() && cx.keep(changes.record()).is_err();
         if has_failed {
-            self.caught_up.write_failed();
+            self.note_failed_write();
         }
         if has_failed || is_writing {
             save_after(cx, RETRY_DELAY);
         }
+    }
+
+    fn note_failed_write(&mut self) {
+        self.caught_up.write_failed();
+        self.event_rows.write_failed();
     }
 
     fn save(&mut self, cx: &mut LayerContext<'_>, is_last_step: bool) {
@@ -397,6 +416,7 @@ impl Layer for Handover {
                     self.last_stop = Some(wire::decode(value).unwrap_or(LastStop { unshared }));
                 }
                 self.caught_up = CaughtUp::restore(cx, &rows);
+                EventRows::restore(&mut cx.cx.saved_events, &rows);
                 self.resume_custody(cx);
             }
             Command::Submitted { records } => {
@@ -433,13 +453,20 @@ impl Layer for Handover {
         if result.is_ok() {
             self.last_stop = None;
         } else {
-            self.caught_up.write_failed();
+            self.note_failed_write();
             save_after(cx, RETRY_DELAY);
         }
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
         self.save(cx, false);
+    }
+
+    fn saved_events_changed(&mut self, cx: &mut LayerContext<'_>) {
+        // After a failure, the timer is set already.
+        if !self.event_rows.has_failed() {
+            save_after(cx, Duration::ZERO);
+        }
     }
 
     fn stopping(&mut self, cx: &mut LayerContext<'_>) {

@@ -139,7 +139,8 @@ impl Startup {
         }
 
         if self.hands_over
-            && let Some(rows) = read(handover::NUMBER, &[]).map_err(StartupError::Layer)?
+            && let Some(rows) =
+                read_all(&mut read, handover::NUMBER).map_err(StartupError::Layer)?
         {
             let layer = handover::NUMBER;
             let command = handover::Command::Restore { rows }.encode();
@@ -210,6 +211,23 @@ enum Step {
     Restore(Rows),
     /// Makes the layer persist its changes.
     Keep,
+}
+
+/// Returns all rows of a layer, or `None` if the driver does not persist it.
+fn read_all(
+    read: &mut impl FnMut(u8, &[u8]) -> Result<Option<Rows>, String>,
+    layer: u8,
+) -> Result<Option<Rows>, String> {
+    let mut all = Rows::new();
+    let mut from = Vec::new();
+    while let Some(rows) = read(layer, &from)? {
+        let Some((last, _)) = rows.last() else {
+            return Ok(Some(all));
+        };
+        from = [&last[..], &[0]].concat();
+        all.extend(rows);
+    }
+    Ok(None)
 }
 
 fn check(answer: Answer) -> Result<(), StartupError> {

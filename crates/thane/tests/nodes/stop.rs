@@ -314,6 +314,102 @@ async fn the_last_member_of_a_side_keeps_the_events_that_the_other_side_has_miss
     }
 }
 
+/// The payloads of the user events that arrive within a minute.
+async fn payloads(events: &mut thane::Events) -> Vec<String> {
+    let mut payloads = Vec::new();
+    while let Ok(Some(event)) = tokio::time::timeout(60 * SECOND, events.next()).await {
+        if let thane::Event::User(event) = event {
+            payloads.push(String::from_utf8_lossy(&event.payload).into_owned());
+        }
+    }
+    payloads.sort();
+    payloads
+}
+
+fn saved_events(disk: &Disk) -> usize {
+    let rows = disk.clone().rows(thane_core::handover::NUMBER).unwrap();
+    let keys = rows.iter().map(|(key, _)| key);
+    keys.filter(|key| key.starts_with(b"event1")).count()
+}
+
+/// A copy of what a power cut would leave.
+fn image_of(disk: &Disk) -> Disk {
+    let mut image = Disk::default();
+    for layer in 0..32 {
+        let rows = disk.clone().rows(layer).unwrap().into_iter();
+        let puts = rows.map(|(key, value)| Change::Put { key, value });
+        image.write(&[Changes::new(layer, puts.collect())]).unwrap();
+    }
+    image
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_events_of_an_outage_survive_restarts_and_crashes() {
+    let cases = [(0, false), (0, true), (60, false), (60, true)];
+    for (seed, (outage, crashes)) in (1..).zip(cases) {
+        let net = Network::new(seed);
+        let member = |name: &str, disk: &Disk| {
+            let builder = Node::builder().name(name).test_network(&net);
+            builder.seeds(["a", "b", "c"]).storage(disk.clone())
+        };
+        let mut disk = Disk::default();
+        let a = member("a", &Disk::default()).start().await.unwrap();
+        let b = member("b", &Disk::default()).start().await.unwrap();
+        let mut c = member("c", &disk).start().await.unwrap();
+        sleep(10 * SECOND).await;
+        c.user_event("reading", "", Coalesce::No).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert_eq!(saved_events(&disk), 0);
+
+        net.partition(["c"], ["a", "b"]);
+        sleep(outage * SECOND).await;
+        let sent: Vec<_> = (10..50).map(|number| number.to_string()).collect();
+        for payload in &sent {
+            let event = c.user_event("reading", payload.clone(), Coalesce::No);
+            event.await.unwrap();
+        }
+        for _ in 0..2 {
+            if crashes {
+                sleep(5 * SECOND).await;
+                disk = image_of(&disk);
+                c.abort().await;
+            } else {
+                c.shutdown().await;
+            }
+            c = member("c", &disk).start().await.unwrap();
+            sleep(20 * SECOND).await;
+        }
+        assert!(refused_leave(&c).await.events >= 40, "{outage} {crashes}");
+        for _ in 0..600 {
+            a.user_event("other", "", Coalesce::No).await.unwrap();
+        }
+        sleep(60 * SECOND).await;
+
+        let (mut at_a, mut at_b) = (a.events(), b.events());
+        net.heal();
+        assert_eq!(payloads(&mut at_a).await, sent, "{outage} {crashes}");
+        assert_eq!(payloads(&mut at_b).await, sent, "{outage} {crashes}");
+        assert_eq!(saved_events(&disk), 0);
+        c.leave().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn saved_events_of_the_first_format_are_delivered() {
+    let net = Network::new(1);
+    let a = builder(&net, "a").start().await.unwrap();
+    let mut events = a.events();
+    let put = Change::Put {
+        key: b"event1\x93\x07\x09\x01"[..].into(),
+        value: b"\x95\x93\x07\x09\x01\x07\xa4door\xc4\x04open\xc2"[..].into(),
+    };
+    let mut disk = Disk::default();
+    let changes = Changes::new(thane_core::handover::NUMBER, vec![put]);
+    disk.write(&[changes]).unwrap();
+    let _b = builder(&net, "b").storage(disk).start().await.unwrap();
+    assert_eq!(payloads(&mut events).await, ["open"]);
+}
+
 /// A disk that rejects all writes once it is full.
 #[derive(Clone, Default)]
 struct SmallDisk {
@@ -419,12 +515,7 @@ async fn a_restart_does_not_change_what_a_member_owes() {
     let c = member("c").start().await.unwrap();
     assert_eq!(refused_leave(&c).await.to_string(), "3 store writes");
     // A power cut leaves the disk as it is now. Any of its keys may then be the only copy.
-    let mut image = Disk::default();
-    for layer in 0..32 {
-        let rows = disk.clone().rows(layer).unwrap().into_iter();
-        let puts = rows.map(|(key, value)| Change::Put { key, value });
-        image.write(&[Changes::new(layer, puts.collect())]).unwrap();
-    }
+    let image = image_of(&disk);
     c.abort().await;
     let c = builder(&net, "c").storage(image).start().await.unwrap();
     assert_eq!(refused_leave(&c).await.writes, 20);

@@ -80,19 +80,22 @@ impl CaughtUp {
     }
 
     /// Adds the row to a record, if it has changed.
-    pub(super) fn write(&mut self, changes: &mut Changes) -> bool {
-        let is_changed = std::mem::take(&mut self.is_changed);
-        if is_changed {
+    pub(super) fn write(&mut self, changes: &mut Changes) {
+        if std::mem::take(&mut self.is_changed) {
             let layers = self.saved.iter().flatten().copied().map(u32::from);
             let layers = layers.collect();
             changes.put(ROW, &wire::encode(&Row { layers }));
         }
-        is_changed
     }
 
     pub(super) fn write_failed(&mut self) {
         self.is_changed = true;
     }
+}
+
+/// Records that no replica has caught up.
+pub(super) fn reset(changes: &mut Changes) {
+    changes.put(ROW, &wire::encode(&Row { layers: Vec::new() }));
 }
 
 /// Version 0.1.4 wrote no row. Its directories count as caught up if they remember members.

@@ -35,8 +35,10 @@ const FRESH_STARTS_MAX: usize = 2;
 /// Maximum time for which moving bytes count as progress. They may belong to other data, and the
 /// largest message takes less at 64 kbit/s.
 const MOVEMENT_MAX: Duration = Duration::from_secs(180);
-/// How long a member without unshared changes waits for a response, and for the whole comparison.
+/// How long a member without unshared changes waits for a response. Its stop must stay quick even if
+/// it is cut off.
 const BRIEF_RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
+/// The same for the whole comparison, which takes a few round trips.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]

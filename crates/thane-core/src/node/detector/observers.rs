@@ -475,6 +475,7 @@ impl Node {
     /// restart. The layers write any changes that they have held back.
     pub fn handle_stopping(&mut self, now: Time) {
         self.input(now, |node| {
+            node.save_unshared_events();
             node.layers.tell_stopping(&mut node.cx);
             // Any data is a notice. Unlike a packet, it cannot be lost or arrive after the close.
             let notice = encoded(|out| {

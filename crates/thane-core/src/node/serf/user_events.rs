@@ -421,7 +421,7 @@ impl UserEvents {
         cx.counters.user_event_times_given_up = self.buffer.evicted_times();
         self.repair.note_event(cx, ltime);
         match serial {
-            Some(serial) => self.late.note_new(serial, event),
+            Some(serial) => self.late.note_new(cx, serial, event),
             None if source == Source::Exchange => self.missed.note_unlabeled(seen(event)),
             None => {}
         }

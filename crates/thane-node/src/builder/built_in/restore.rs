@@ -50,8 +50,9 @@ impl Builder {
         }
         let has_operator = !settings.operator_keys.is_empty();
         // Decided only now, because `Builder::configure` can turn layers on too.
-        if !(config.kv || config.topics || config.services || config.cell.is_some() || has_operator)
-        {
+        let has_replicas =
+            config.kv || config.topics || config.services || config.cell.is_some() || has_operator;
+        if !has_replicas && settings.storage.is_none() {
             thane_core::handover::disable(&mut config);
         }
         let store = Kv::default();

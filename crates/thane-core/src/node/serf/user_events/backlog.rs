@@ -33,6 +33,10 @@ impl Backlog {
         self.events.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.events.len()
+    }
+
     pub(super) fn contains(&self, serial: Serial) -> bool {
         self.events.contains_key(&serial)
     }
@@ -85,6 +89,12 @@ impl Backlog {
     pub(super) fn only_here(&self) -> impl Iterator<Item = Serial> {
         let events = self.events.iter();
         events.filter_map(|(serial, (_, it))| (*it == Custody::OnlyHere).then_some(*serial))
+    }
+
+    /// The events that the rest of the cluster is not known to have.
+    pub(super) fn unshared(&self) -> impl Iterator<Item = &Numbered> {
+        let events = self.events.values();
+        events.filter_map(|(event, it)| (*it != Custody::Shared).then_some(event))
     }
 
     pub(super) fn change_custody(&mut self, from: Custody, to: Custody) {

@@ -47,14 +47,35 @@ impl Node {
         self.rejoin.is_searching() || self.serf.lost.iter(&self.cx).next().is_some()
     }
 
+    /// Whether any other member may still need this node's events.
+    fn has_others(&self) -> bool {
+        // Without a snapshot, only the saved events show that this node has had a cluster.
+        let has_saved_events = !self.cx.saved_events.events.is_empty();
+        self.cx.detector_has_peers()
+            || !self.cx.table.failed().is_empty()
+            || self.seeks_unlisted_members()
+            || has_saved_events && self.cx.misses_seeds()
+    }
+
+    /// Takes up the events that the previous run could not hand over.
+    pub(in crate::node) fn resume_saved_events(&mut self) {
+        if std::mem::take(&mut self.cx.saved_events.is_restored) {
+            self.serf.user_events.late.resume_saved(&mut self.cx);
+        }
+    }
+
+    /// Saves the events that no other member is known to have, for the next run.
+    pub(in crate::node) fn save_unshared_events(&mut self) {
+        if self.has_others() {
+            self.serf.user_events.late.save_unshared(&mut self.cx);
+        }
+    }
+
     /// The number of user events that other members could miss if this node stopped now: those that it is
     /// still sending, and those that it holds because it is or was cut off, whoever has sent them. It is
     /// zero if every other member has left.
     pub fn user_events_being_sent(&self) -> usize {
-        let has_others = self.cx.detector_has_peers()
-            || !self.cx.table.failed().is_empty()
-            || self.seeks_unlisted_members();
-        if !has_others {
+        if !self.has_others() {
             return 0;
         }
         let events = &self.serf.user_events;
@@ -98,7 +119,9 @@ impl Node {
     /// Follows whether this node is cut off.
     pub(in crate::node) fn review_event_reach(&mut self) {
         let (lost, _) = self.serf.lost.held();
+        let has_others = self.has_others();
         let events = &mut self.serf.user_events;
+        events.late.has_others = has_others;
         events.late.review_reach(&mut self.cx, &events.buffer, lost);
         self.cx.resume_receipts();
     }

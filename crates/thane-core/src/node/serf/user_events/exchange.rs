@@ -103,7 +103,7 @@ impl UserEvents {
         self.late.missing_at_peer = Some(missing).filter(|missing| *missing > 0);
         let has_all = !self.late.has_grown && missing == 0;
         if has_all {
-            self.late.note_shared();
+            self.late.note_shared(cx);
             self.confirmed_before = self.clock.time();
         }
         if has_all && (events.is_empty() || self.wanted(cx, &[]).is_empty()) {

@@ -7,6 +7,8 @@
 //! what its [ledger](crate::snapshot::ledger) lacks, and then offers the events in the same way.
 //!
 //! Holding an event that every member has is harmless, so a member does that whenever it is in doubt.
+//! While it is cut off, and at a stop, it also [saves](crate::context::saved_events) the events that the
+//! rest of the cluster may be missing.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use std::time::Duration;
 
 use thane_wire::gossip::digest;
 use thane_wire::serf::UserEvent;
+use thane_wire::wire;
 
 use super::backlog::{Backlog, Custody};
 use super::buffer::{Arrival, EventBuffer, Source};
@@ -54,6 +57,8 @@ pub(super) struct Late {
     pub(super) backlog: Backlog,
     keep_until: Time,
     reach: Reach,
+    /// Whether any other member may still need this node's events.
+    pub(super) has_others: bool,
     /// The number of lost members when this node was last in the majority.
     lost_before: Option<usize>,
     pub(super) visits: Visits,
@@ -121,13 +126,45 @@ impl Late {
     }
 
     /// Holds a new event if this node is cut off.
-    pub(super) fn note_new(&mut self, serial: Serial, event: &UserEvent<'_>) {
+    pub(super) fn note_new(&mut self, cx: &mut Context, serial: Serial, event: &UserEvent<'_>) {
         let custody = match self.reach {
             Reach::Majority => return,
             Reach::Nobody if Some(serial.origin) == self.origin() => Custody::OnlyHere,
             Reach::Nobody | Reach::Minority => Custody::ThisSide,
         };
-        self.hold(Numbered::new(serial, event), custody);
+        let event = Numbered::new(serial, event);
+        if self.has_others {
+            self.save(cx, &event);
+        }
+        self.hold(event, custody);
+    }
+
+    fn save(&self, cx: &mut Context, event: &Numbered) {
+        let saved = &mut cx.saved_events;
+        // Waiting until half of them have been evicted keeps the cost per event constant.
+        if saved.events.len() > 2 * self.backlog.len().max(CUT_OFF_EVENTS_MAX) {
+            saved.retain(|serial| self.backlog.contains(serial));
+        }
+        saved.insert(event.serial, || wire::encode(event).into());
+    }
+
+    /// Saves the events that would be lost if this node and its side stopped.
+    pub(super) fn save_unshared(&self, cx: &mut Context) {
+        // Receipts can arrive in any order, so any recent event may be one without.
+        let own = match cx.receipts.unconfirmed() {
+            0 => Vec::new(),
+            _ => self.own_events(cx.now, u64::MAX),
+        };
+        for event in self.backlog.unshared().chain(&own) {
+            self.save(cx, event);
+        }
+    }
+
+    /// Holds the events that the previous run has saved, and starts to offer them.
+    pub(super) fn resume_saved(&mut self, cx: &mut Context) {
+        let saved = cx.saved_events.events.values();
+        let events = saved.filter_map(|event| wire::decode(event).ok()).collect();
+        self.pass_on(cx, events);
     }
 
     fn hold(&mut self, event: Numbered, custody: Custody) -> bool {
@@ -192,11 +229,12 @@ impl Late {
     }
 
     /// Records that a peer has the whole backlog.
-    pub(super) fn note_shared(&mut self) {
+    pub(super) fn note_shared(&mut self, cx: &mut Context) {
         let backlog = &mut self.backlog;
         backlog.change_custody(Custody::OnlyHere, Custody::ThisSide);
         if self.reach == Reach::Majority {
             backlog.change_custody(Custody::ThisSide, Custody::Shared);
+            cx.saved_events.clear();
         }
     }
 
@@ -231,6 +269,9 @@ impl Late {
             self.backlog
                 .change_custody(Custody::ThisSide, Custody::OnlyHere);
         }
+        if reach < before && self.has_others {
+            self.save_unshared(cx);
+        }
         if reach > before {
             self.offer(cx);
         }
@@ -247,7 +288,7 @@ impl Late {
         let peers = choose_peers(cx, RANDOM_PEERS);
         // Only Serf agents remain, and they get what gossip can bring.
         if peers.is_empty() && cx.table.live() > 1 && cx.table.suspect() == 0 {
-            self.note_shared();
+            self.note_shared(cx);
         }
         for id in peers {
             self.visits.add(cx, id);
@@ -277,6 +318,7 @@ impl Late {
             self.offer(cx);
         } else if cx.now >= self.keep_until {
             self.backlog = Backlog::default();
+            cx.saved_events.clear();
         } else {
             self.offer_to_successors(cx);
         }
@@ -291,7 +333,7 @@ impl Late {
         }
         // Waiting for a newer member would keep this node from stopping during an upgrade.
         if self.visits.is_idle() && self.has_met_older_peer && self.reach > Reach::Nobody {
-            self.note_shared();
+            self.note_shared(cx);
         }
     }
 }
