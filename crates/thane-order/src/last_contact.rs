@@ -9,6 +9,7 @@ use openraft::EntryPayload;
 use thane::sync::lock;
 use tokio::time::Instant;
 
+use crate::distance::Distances;
 use crate::types::{DiskId, Entry, LeaderId, LogId, StoredMembership};
 
 /// A replica that is being written to polls its voter at least this often.
@@ -16,6 +17,10 @@ const POLLED_WITHIN: Duration = Duration::from_millis(100);
 /// How long a voter is remembered after the last contact. Disks that were replaced never respond
 /// again.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
+
+/// The round trips by which a silence may be longer than on a LAN. Heartbeats are one round trip apart,
+/// and TCP needs another to repeat a lost packet.
+const SILENT_ROUND_TRIPS: u32 = 2;
 
 /// When each voter last responded.
 #[derive(Debug, Default)]
@@ -56,7 +61,9 @@ pub(crate) struct LastContact(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    leader: Option<Instant>,
+    /// When a leader last called, or this voter granted its vote, and to whom.
+    leader: Option<(Instant, DiskId)>,
+    distances: Distances,
     /// The latest leader that has called, or this voter if it leads.
     latest_leader: Option<LeaderId>,
     /// Empty unless the latest leader is this voter.
@@ -80,13 +87,21 @@ impl LastContact {
         lock(&self.0)
     }
 
-    pub(crate) fn heard_from_leader(&self) {
-        self.state().leader = Some(Instant::now());
+    pub(crate) fn heard_from_leader(&self, leader: DiskId) {
+        self.state().leader = Some((Instant::now(), leader));
     }
 
-    /// The time since the last request from a leader.
+    /// The time since the last request from a leader, beyond what that leader's distance explains.
     pub(crate) fn leader_silence(&self) -> Duration {
-        self.state().leader.map_or(Duration::MAX, |at| at.elapsed())
+        let state = self.state();
+        state.leader.map_or(Duration::MAX, |(at, leader)| {
+            let explained = SILENT_ROUND_TRIPS * state.distances.round_trip(leader);
+            at.elapsed().saturating_sub(explained)
+        })
+    }
+
+    pub(crate) fn with_distances<T>(&self, access: impl FnOnce(&mut Distances) -> T) -> T {
+        access(&mut self.state().distances)
     }
 
     pub(crate) fn note_full(&self, voter: &str) {
@@ -102,8 +117,10 @@ impl LastContact {
         self.state().voters.responded(voter, Instant::now());
     }
 
+    /// Whether a voter has responded within this time, plus what its distance explains.
     pub(crate) fn is_reached(&self, voter: DiskId, within: Duration) -> bool {
         let state = self.state();
+        let within = within + SILENT_ROUND_TRIPS * state.distances.round_trip(voter);
         let is_reverted = state
             .followers
             .get(&voter)

@@ -1,21 +1,33 @@
-//! The leader's timers for sessions, lock delays and absent members.
+//! The timers for sessions, lock delays and absent members. They use no wall clock, and a lease never
+//! expires early.
 //!
-//! They use neither wall clocks nor times measured by an earlier leader. A lease may therefore last
-//! longer after an election, but never expires early.
+//! Only a leader expires sessions, so one with a quorum can extend a lease without a log entry. Its
+//! successor does not know of those extensions, and therefore restarts all leases. If leaders changed
+//! often, no lease would ever end. A leader therefore *marks* a session that is overdue: it tells the
+//! other voters how much of the lease is left, and from then on renews that session only through the
+//! log. A mark holds for the next leader in the log, unless the log also has a later renewal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use thane::CollectExt;
-use thane::consistent::{Command, ConsistentStore, SessionId};
+use thane::consistent::{Command, ConsistentStore, Session, SessionId};
+use thane_wire::wire::wire;
 use tokio::time::Instant;
 
 use crate::member::Absence;
+use crate::types::LeaderId;
 
 /// A gap this long between checks means that this process stalled. Renewals may be waiting in its
-/// sockets, so all leases restart.
+/// sockets.
 const STOOD_STILL: Duration = Duration::from_secs(1);
+/// Minimum time that a client gets after an interruption. It covers one call to a voter that times out.
+const RETRY_GRACE: Duration = Duration::from_secs(2);
+/// A session is first marked when this share (1/n) of its lease is left. Clients renew before that.
+const FIRST_MARK_SHARE: u32 = 2;
+/// It is marked again whenever this share (1/n) has passed, which limits what an election adds.
+const MARK_STEP_SHARE: u32 = 8;
 /// How long a failed member keeps its sessions. Gossip declares a failure within a second or two,
 /// but an agent restart or a live migration takes longer.
 const FAILED_GRACE: Duration = Duration::from_secs(8);
@@ -23,44 +35,194 @@ const FAILED_GRACE: Duration = Duration::from_secs(8);
 /// time to find them again.
 const UNKNOWN_GRACE: Duration = Duration::from_secs(30);
 
+/// A leader's statement that a session is overdue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Mark {
+    session: SessionId,
+    /// The last renewal in the log.
+    renewed: u64,
+    /// The time that is left of the lease, rounded up.
+    left_ms: u64,
+}
+
+wire! {
+    struct Mark { session, renewed, left_ms }
+}
+
+/// The leader whose timers these are, and the one before it in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Tenure {
+    pub(crate) leader: LeaderId,
+    pub(crate) previous: Option<LeaderId>,
+}
+
+/// What a leader has to do.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Due {
+    pub(crate) commands: Vec<Command>,
+    /// For the other voters.
+    pub(crate) marks: Vec<Mark>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Timer {
+    /// The session's last renewal in the log.
+    renewed: u64,
+    deadline: Instant,
+    /// What was left at this leader's last mark, or zero if it has proposed the expiry.
+    marked: Option<Duration>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// The last renewal of each session, and when this leader first saw it.
-    sessions: BTreeMap<SessionId, (u64, Instant)>,
-    /// The start of each lock delay, and when this leader first saw it.
+    /// The leader of `sessions`, which is or was this voter.
+    leader: Option<LeaderId>,
+    sessions: BTreeMap<SessionId, Timer>,
+    /// The latest leader that has marked sessions.
+    marked_by: Option<LeaderId>,
+    /// Its marks, and when each arrived.
+    marks: BTreeMap<SessionId, (Mark, Instant)>,
+    /// The start of each lock delay, and when this voter first saw it.
     delays: BTreeMap<Arc<str>, (u64, Instant)>,
     /// When each member with a session was first seen to be absent.
     absent: BTreeMap<String, Instant>,
     looked: Option<Instant>,
+    is_interrupted: bool,
+}
+
+fn lease_of(session: &Session) -> Duration {
+    Duration::from_millis(session.lease_ms)
+}
+
+/// Returns the time that a lease has after an interruption, given what was `left` before it. Clients
+/// back off, so they get at least as long as the interruption has lasted.
+fn resumed(session: &Session, left: Duration, interruption: Duration) -> Duration {
+    let grace = interruption.max(RETRY_GRACE);
+    left.max(grace).min(lease_of(session))
 }
 
 impl Leases {
-    /// Returns the commands that end expired sessions and lock delays. Must be called several times
-    /// per second.
-    pub(crate) fn due(&mut self, store: &ConsistentStore, now: Instant) -> Vec<Command> {
-        if self
-            .looked
-            .replace(now)
-            .is_some_and(|before| now - before > STOOD_STILL)
-        {
-            (self.sessions, self.delays, self.absent) = Default::default();
+    /// Records a leader's marks. That leader may be this voter.
+    pub(crate) fn note_marks(
+        &mut self,
+        store: &ConsistentStore,
+        leader: LeaderId,
+        marks: &[Mark],
+        now: Instant,
+    ) {
+        if Some(leader) > self.marked_by {
+            self.marked_by = Some(leader);
+            self.marks.clear();
         }
-        let mut due = Vec::new();
-        let mut sessions = BTreeMap::new();
-        for (id, session) in store.sessions().filter(|(_, session)| session.lease_ms > 0) {
-            let known = self
-                .sessions
-                .get(&id)
-                .filter(|(renewed, _)| *renewed == session.renewed);
-            let (renewed, since) = known.copied().unwrap_or((session.renewed, now));
-            sessions.insert(id, (renewed, since));
-            if now - since > Duration::from_millis(session.lease_ms) {
-                due.push(Command::Expire {
-                    session: id,
-                    renewed,
-                });
+        if Some(leader) == self.marked_by {
+            let marks = marks.iter().map(|mark| (mark.session, (*mark, now)));
+            self.marks.extend(marks);
+            self.marks.retain(|id, _| store.session(*id).is_some());
+        }
+    }
+
+    /// Starts the timers of a new leader. Returns false if this voter has had a later tenure.
+    fn enter(&mut self, store: &ConsistentStore, tenure: Tenure, now: Instant) -> bool {
+        if Some(tenure.leader) > self.leader {
+            self.leader = Some(tenure.leader);
+            self.sessions.clear();
+            self.absent.clear();
+            self.looked = None;
+            // Any leader in between may have extended the marked leases.
+            if self.marked_by == tenure.previous {
+                self.inherit_marks(store, now);
             }
         }
+        Some(tenure.leader) == self.leader
+    }
+
+    fn inherit_marks(&mut self, store: &ConsistentStore, now: Instant) {
+        for (id, (mark, arrived)) in &self.marks {
+            if let Some(session) = store.session(*id) {
+                let left = resumed(session, Duration::from_millis(mark.left_ms), now - *arrived);
+                let timer = Timer {
+                    renewed: mark.renewed,
+                    deadline: now + left,
+                    marked: None,
+                };
+                self.sessions.insert(*id, timer);
+            }
+        }
+    }
+
+    /// Returns a session's timer, which restarts with each renewal in the log.
+    fn timer(&mut self, id: SessionId, session: &Session, now: Instant) -> &mut Timer {
+        let restarted = Timer {
+            renewed: session.renewed,
+            deadline: now + lease_of(session),
+            marked: None,
+        };
+        let timer = self.sessions.entry(id).or_insert(restarted);
+        if timer.renewed != session.renewed {
+            *timer = restarted;
+        }
+        timer
+    }
+
+    /// Restarts a lease without the log. Returns false if the session has ended, or is marked.
+    pub(crate) fn extend(
+        &mut self,
+        store: &ConsistentStore,
+        tenure: Tenure,
+        id: SessionId,
+        now: Instant,
+    ) -> bool {
+        let Some(session) = store.session(id).filter(|_| self.enter(store, tenure, now)) else {
+            return false;
+        };
+        let timer = self.timer(id, session, now);
+        if timer.marked.is_none() {
+            timer.deadline = now + lease_of(session);
+        }
+        timer.marked.is_none()
+    }
+
+    /// Records that this voter cannot renew sessions at the moment.
+    pub(crate) fn interrupt(&mut self) {
+        self.is_interrupted = true;
+    }
+
+    fn resume(&mut self, store: &ConsistentStore, began: Instant, now: Instant) {
+        self.absent.clear();
+        for (id, timer) in &mut self.sessions {
+            if let Some(session) = store.session(*id) {
+                timer.deadline = now + resumed(session, timer.deadline - began, now - began);
+            }
+        }
+    }
+
+    /// Returns the expiries and marks of sessions. A leader must call this several times per second.
+    pub(crate) fn due(&mut self, store: &ConsistentStore, tenure: Tenure, now: Instant) -> Due {
+        let mut due = Due::default();
+        if !self.enter(store, tenure, now) {
+            return due;
+        }
+        let was_interrupted = std::mem::take(&mut self.is_interrupted);
+        if let Some(looked) = self.looked.replace(now)
+            && (was_interrupted || now - looked > STOOD_STILL)
+        {
+            self.resume(store, looked, now);
+        }
+        self.sessions.retain(|id, _| store.session(*id).is_some());
+        for (id, session) in store.sessions().filter(|(_, session)| session.lease_ms > 0) {
+            self.timer(id, session, now)
+                .review(id, session, now, &mut due);
+        }
+        if !due.marks.is_empty() {
+            self.note_marks(store, tenure.leader, &due.marks, now);
+        }
+        due
+    }
+
+    /// Returns the commands that end lock delays. Nothing extends a delay, so followers time them too,
+    /// and an election adds nothing.
+    pub(crate) fn ended_delays(&mut self, store: &ConsistentStore, now: Instant) -> Vec<Command> {
+        let mut ended = Vec::new();
         let mut delays = BTreeMap::new();
         for (key, delay) in store.delays() {
             let known = self
@@ -70,15 +232,14 @@ impl Leases {
             let (revision, since) = known.copied().unwrap_or((delay.since, now));
             delays.insert(Arc::clone(key), (revision, since));
             if now - since > Duration::from_millis(delay.lasts_ms) {
-                due.push(Command::EndDelay {
+                ended.push(Command::EndDelay {
                     key: Arc::clone(key),
                     since: revision,
                 });
             }
         }
-        self.sessions = sessions;
         self.delays = delays;
-        due
+        ended
     }
 
     /// Given the currently absent members, returns those that have been absent long enough to lose
@@ -105,126 +266,30 @@ impl Leases {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use thane::consistent::{Session, Step};
-
-    use super::*;
-
-    const LEASE: Duration = Duration::from_secs(10);
-
-    fn store(id: SessionId) -> ConsistentStore {
-        let mut store = ConsistentStore::default();
-        let session = Session {
-            lease_ms: LEASE.as_millis() as u64,
-            lock_delay_ms: 2 * LEASE.as_millis() as u64,
-            ..Session::default()
+impl Timer {
+    fn review(&mut self, id: SessionId, session: &Session, now: Instant, due: &mut Due) {
+        let lease = lease_of(session);
+        let left = self.deadline - now;
+        let is_mark_due = match self.marked {
+            None => left < lease / FIRST_MARK_SHARE,
+            Some(marked) => left + lease / MARK_STEP_SHARE < marked,
         };
-        store.apply(1, 0, &Command::Open { id, session });
-        let acquire = Step::Acquire {
-            key: "lock".into(),
-            value: "".into(),
-            flags: 0,
-            session: id,
-        };
-        store.apply(2, 0, &Command::Transact(vec![acquire]));
-        store
-    }
-
-    /// Polls frequently for the duration `lasts`, and returns the first commands that were due and
-    /// when.
-    fn look(
-        leases: &mut Leases,
-        store: &ConsistentStore,
-        from: Instant,
-        lasts: Duration,
-    ) -> Option<(Duration, Vec<Command>)> {
-        (0..u32::MAX)
-            .map(|step| step * Duration::from_millis(100))
-            .take_while(|elapsed| *elapsed <= lasts)
-            .map(|at| (at, leases.due(store, from + at)))
-            .find(|(_, due)| !due.is_empty())
-    }
-
-    #[test]
-    fn a_session_is_over_if_it_was_not_renewed_and_then_its_delay_begins() {
-        let id = SessionId::from_bytes([1; 16]);
-        let begun = Instant::now();
-        let mut store = store(id);
-        let mut leases = Leases::default();
-        assert_eq!(look(&mut leases, &store, begun, LEASE), None);
-        store.apply(3, 0, &Command::Renew(id));
-        let (after, due) = look(&mut leases, &store, begun + LEASE, 2 * LEASE).unwrap();
-        assert!(after > LEASE, "{after:?}");
-        assert_eq!(
-            due,
-            [Command::Expire {
+        if now > self.deadline {
+            self.marked = Some(Duration::ZERO);
+            due.commands.push(Command::Expire {
                 session: id,
-                renewed: 3
-            }]
-        );
-        store.apply(4, 0, &due[0]);
-        let (after, due) = look(&mut leases, &store, begun + LEASE + after, 3 * LEASE).unwrap();
-        assert!(after > 2 * LEASE, "{after:?}");
-        assert_eq!(
-            due,
-            [Command::EndDelay {
-                key: "lock".into(),
-                since: 4
-            }]
-        );
-    }
-
-    #[test]
-    fn a_member_is_gone_after_the_grace_period_for_its_kind_of_absence() {
-        for (absence, expected) in [
-            (Absence::Left, Duration::ZERO),
-            (Absence::Failed, FAILED_GRACE),
-            (Absence::Unknown, UNKNOWN_GRACE),
-        ] {
-            let mut leases = Leases::default();
-            let begun = Instant::now();
-            let is_gone = |after: &Duration| {
-                !leases
-                    .gone([("d".into(), absence)].into(), begun + *after)
-                    .is_empty()
-            };
-            assert_eq!(
-                (0..60).map(Duration::from_secs).find(is_gone),
-                Some(expected),
-                "{absence:?}"
-            );
+                renewed: self.renewed,
+            });
+        } else if is_mark_due {
+            self.marked = Some(left);
+            due.marks.push(Mark {
+                session: id,
+                renewed: self.renewed,
+                left_ms: left.as_millis() as u64 + 1,
+            });
         }
-    }
-
-    #[test]
-    fn short_absences_do_not_add_up() {
-        let mut leases = Leases::default();
-        let mut now = Instant::now();
-        for is_failed in [true, true, false, true, true] {
-            let absent = is_failed.then(|| ("d".to_owned(), Absence::Failed));
-            assert_eq!(
-                leases.gone(absent.into_iter().collect(), now),
-                BTreeSet::new()
-            );
-            now += FAILED_GRACE * 3 / 4;
-        }
-    }
-
-    #[test]
-    fn a_leader_restarts_its_timers_after_a_stall() {
-        let id = SessionId::from_bytes([1; 16]);
-        let begun = Instant::now();
-        let store = store(id);
-        let mut leases = Leases::default();
-        assert_eq!(look(&mut leases, &store, begun, LEASE), None);
-        // The holder may have tried to renew the lease in the meantime.
-        assert_eq!(leases.due(&store, begun + 3 * LEASE), []);
-        assert!(
-            look(&mut leases, &store, begun + 3 * LEASE, 2 * LEASE)
-                .unwrap()
-                .0
-                > LEASE
-        );
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -51,7 +51,7 @@ mod client_writes;
 mod disaster_recovery;
 mod disk;
 mod disk_error;
-mod extensions;
+mod distance;
 mod forms;
 #[cfg(test)]
 mod golden;

@@ -62,6 +62,11 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
         false
     }
 
+    /// Whether the member has begun to leave or to shut down.
+    fn is_stopping(&self) -> bool {
+        false
+    }
+
     /// The machine that the member runs on.
     fn host(&self) -> Host {
         Host::default()
@@ -223,6 +228,10 @@ impl Member for Node {
 
     fn is_overfull(&self) -> bool {
         self.are_topics_overfull()
+    }
+
+    fn is_stopping(&self) -> bool {
+        Self::is_stopping(self)
     }
 
     async fn call(

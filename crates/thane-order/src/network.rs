@@ -30,6 +30,8 @@ use crate::validation::is_possible_vote;
 
 /// The timeout of a pre-vote or a heartbeat, and the first timeout of a request with entries.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
+/// The round trips by which a timeout grows. They allow for one retransmission.
+const ROUND_TRIPS: u32 = 3;
 /// The longest timeout of a request with entries.
 const APPEND_TIMEOUT_MAX: Duration = Duration::from_secs(20);
 /// The timeout for sending a part of a snapshot, and for installing each [`INSTALLED_BYTES`] of it.
@@ -88,7 +90,7 @@ struct Accepted {
 }
 
 impl<M: Member> VoterNetwork<M> {
-    /// Sends a request. A large request may take longer than `timeout`.
+    /// Sends a request. A large request, or one to a distant voter, may take longer than `timeout`.
     pub(crate) async fn call(
         &self,
         name: &str,
@@ -97,8 +99,9 @@ impl<M: Member> VoterNetwork<M> {
         timeout: Duration,
     ) -> Result<VoterResponse, Error> {
         let question = what.encode(to);
-        let timeout =
-            timeout + Duration::from_secs(1) * question.len() as u32 / BANDWIDTH_MIN as u32;
+        let transfer = Duration::from_secs(1) * question.len() as u32 / BANDWIDTH_MIN as u32;
+        let round_trip = self.last_contact.with_distances(|it| it.round_trip(to));
+        let timeout = timeout + transfer + ROUND_TRIPS * round_trip;
         let answer = self
             .member
             .call(name, service(self.group), question, timeout)
@@ -167,6 +170,10 @@ impl<M: Member> VoterConnection<M> {
     ) -> Result<VoterResponse, Unreachable<TypeConfig>> {
         if what.leader().is_some() && self.shared.lacks_write.load(Ordering::Relaxed) {
             return Err(unreachable("this leader lacks an acknowledged write"));
+        }
+        if what.leader().is_some() && *self.shared.is_quiet.borrow() {
+            // The sender lives as long as this connection.
+            _ = self.shared.is_quiet.subscribe().wait_for(|it| !it).await;
         }
         self.network
             .call(&self.name, self.to, &what, timeout)

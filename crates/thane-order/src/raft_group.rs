@@ -13,8 +13,10 @@ mod excerpts;
 mod first_use;
 mod followers;
 mod jumps;
+mod leader_lease;
 mod lost_writes;
 mod membership;
+mod placement;
 mod proposals;
 mod renewals;
 mod requests;
@@ -28,7 +30,7 @@ mod versions;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -59,9 +61,9 @@ use self::requests::Loading;
 use self::reverted::VotingFloor;
 use self::versions::LargeTransactions;
 use crate::disk::{Content, Disk};
-use crate::extensions::Extensions;
 use crate::group_state::GroupState;
 use crate::last_contact::LastContact;
+use crate::leases::Leases;
 use crate::log::Log;
 use crate::member::{IncomingCall, Member, PlantedBug};
 use crate::network::{Replication, VoterNetwork};
@@ -73,7 +75,8 @@ use crate::types::{
     TypeConfig, Vote, VoterRequest, VoterResponse,
 };
 
-/// A follower campaigns after this long without a heartbeat.
+/// A follower campaigns after this long without a heartbeat. This and the following times are for a
+/// LAN, and grow with the [round trips](crate::distance) between the voters.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(420);
 /// A follower grants a pre-vote after this long without a heartbeat. This is less than
 /// [`ELECTION_TIMEOUT`], because the candidate may have noticed first.
@@ -132,7 +135,11 @@ pub(crate) struct RaftGroup<M: Member> {
     has_shared_keys: AtomicBool,
     callers: Callers,
     keys: KeysState,
-    extensions: Mutex<Extensions>,
+    leases: Mutex<Leases>,
+    /// The last term in which this voter has led, and since when.
+    elected: Mutex<Option<(u64, Instant)>>,
+    /// The term in which this voter keeps the leadership wherever it is, because it was chosen.
+    chosen_for: AtomicU64,
     confirmations: Confirmations,
     snapshots: Snapshots,
     held_polls: HeldPolls,
@@ -151,15 +158,13 @@ fn config() -> Config {
     Config {
         cluster_name: "thane".to_owned(),
         heartbeat_interval: 100,
-        // Openraft would campaign an election timeout after the lease has expired, which doubles
-        // the time of a failover. `run_elections` decides when to campaign, so these two only set
-        // the lease, to just under `ELECTION_TIMEOUT`.
+        // Openraft's times cannot change while it runs. `run_elections` therefore decides when to
+        // campaign, and `leader_lease` when a leader has lost its quorum.
         enable_elect: false,
-        election_timeout_min: 379,
-        election_timeout_max: 380,
-        // A leader that gets no responses falls silent, so that the followers can elect one that
-        // they can reach.
-        quorum_loss_probe_interval: Some(760),
+        // How long a successor waits for its disk before it refuses a transfer.
+        election_timeout_min: 380,
+        // Openraft's lease, which must outlast ours at any distance.
+        election_timeout_max: 30_000,
         broadcast_submitted_on_append: Some(true),
         // The defaults allocate megabytes for each group.
         api_channel_size: Some(1024),
@@ -248,7 +253,9 @@ impl<M: Member> RaftGroup<M> {
             has_shared_keys: AtomicBool::new(false),
             callers: Callers::default(),
             keys: KeysState::default(),
-            extensions: Mutex::default(),
+            leases: Mutex::default(),
+            elected: Mutex::default(),
+            chosen_for: AtomicU64::default(),
             bound: Mutex::new(crate::replaced::binding(content).map(|log| log.id)),
             awaited: Mutex::default(),
             lost_writes: LostWrites::default(),
@@ -277,6 +284,7 @@ impl<M: Member> RaftGroup<M> {
         tasks.spawn(boxed(Arc::clone(&raft_group).maintain_followers()));
         tasks.spawn(boxed(Arc::clone(&raft_group).keep_sessions()));
         tasks.spawn(boxed(Arc::clone(&raft_group).probe_voters()));
+        tasks.spawn(boxed(Arc::clone(&raft_group).move_to_near_majority()));
         if group == 0 {
             tasks.spawn(boxed(
                 Arc::clone(&raft_group).record_refusals(is_refused(content)),
@@ -447,7 +455,8 @@ impl<M: Member> RaftGroup<M> {
         {
             self.ensure_same_history(by, &request)?;
             self.network.last_contact.saw_leader(vote.leader_id);
-            self.network.last_contact.heard_from_leader();
+            let leader = vote.leader_id.node_id;
+            self.network.last_contact.heard_from_leader(leader);
         }
         Ok(match request {
             VoterRequest::AppendEntries(request) => {
@@ -469,11 +478,12 @@ impl<M: Member> RaftGroup<M> {
             },
             VoterRequest::Heartbeat { term } => {
                 if term >= self.term() {
-                    self.network.last_contact.heard_from_leader();
+                    let leader = self.with_metrics(|metrics| metrics.vote.leader_id.node_id);
+                    self.network.last_contact.heard_from_leader(leader);
                 }
                 VoterResponse::Yes
             }
-            VoterRequest::PreVote { last } => VoterResponse::yes_if(self.would_vote(last).await?),
+            VoterRequest::PreVote { last } => VoterResponse::yes_if(self.would_vote(last)),
             VoterRequest::Hello { .. } => {
                 let has_members = self
                     .metrics()
@@ -489,7 +499,16 @@ impl<M: Member> RaftGroup<M> {
                     commands: LOG_VERSION,
                 }
             }
-            VoterRequest::Campaign | VoterRequest::TimeoutNow => self.take_over(by).await?,
+            VoterRequest::Campaign | VoterRequest::TimeoutNow => {
+                self.stay_in_term(self.term() + 1);
+                self.take_over(by).await?
+            }
+            VoterRequest::StandIn => self.take_over(by).await?,
+            VoterRequest::Distance => self.report_distance(),
+            VoterRequest::Overdue { leader, marks } => {
+                self.note_overdue(leader.leader_id, &marks);
+                VoterResponse::Yes
+            }
             VoterRequest::EndLease { term } => self.end_lease(term).await?,
             VoterRequest::CallBack => self.call_back(by).await,
             VoterRequest::Progress => self.progress(self.log.last()),

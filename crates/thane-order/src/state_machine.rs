@@ -18,6 +18,7 @@ use thane::sync::lock;
 use thane::topics::authority::{Reply, Request};
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form as _, wire};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::client_writes::is_write;
@@ -28,7 +29,7 @@ use crate::log::Log;
 use crate::member::Member;
 use crate::restore::{Committed, Upload};
 use crate::sequencer::Sequencer;
-use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_size};
+use crate::types::{LeaderId, LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_size};
 
 pub(crate) const SNAPSHOT: &str = "snapshot";
 /// A pause after each batch, which applies backpressure while other members are behind.
@@ -65,6 +66,10 @@ pub(crate) struct SharedState {
     /// Whether a member has reported a write that this voter lacks. A leader then stops replicating,
     /// because it could overwrite the last copy of that write.
     pub(crate) lacks_write: AtomicBool,
+    /// Whether this leader is sending nothing, because a quorum has stopped responding.
+    pub(crate) is_quiet: watch::Sender<bool>,
+    /// The leader of the entries that precede those of the latest applied leader.
+    pub(crate) previous_leader: Mutex<Option<LeaderId>>,
     /// The last applied entry with a client's write.
     pub(crate) last_write: Mutex<Option<LogId>>,
     /// Entries whose messages this member's topics layer may not have persisted yet.
@@ -335,7 +340,11 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
                 tokio::task::yield_now().await;
             }
             bytes += entry_size(&entry);
-            applied.last_log_id = Some(entry.log_id);
+            let before = applied.last_log_id.replace(entry.log_id);
+            let leader = before.map(|it| it.leader_id);
+            if leader != Some(entry.log_id.leader_id) {
+                *lock(&self.shared.previous_leader) = leader;
+            }
             if is_write(&entry) {
                 *lock(&self.shared.last_write) = Some(entry.log_id);
             }
@@ -415,6 +424,7 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
             .await?;
         self.shared.install(Arc::unwrap_or_clone(state));
         *applied = meta.clone();
+        *lock(&self.shared.previous_leader) = None;
         *lock(&self.shared.next_snapshot) = None;
         lock(&self.shared.unpersisted).clear();
         self.tell_keys().await;

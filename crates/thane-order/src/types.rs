@@ -17,6 +17,7 @@ use thane_wire::DecodeError;
 use thane_wire::wire::{self, Last, Unbounded, Wire as _, Writer, wire};
 
 use crate::forms::{RaftForm, Unchecked};
+use crate::leases::Mark;
 use crate::sequencer::Outcome;
 
 /// Raft's node ID. It identifies the disk rather than the member: a voter that has lost its disk
@@ -281,6 +282,15 @@ pub(crate) enum VoterRequest {
     HasWrite(WriteMark),
     /// Does the receiver have this entry?
     HasEntry(LogId),
+    /// Like `Campaign`, from a leader that is stopping. The receiver may pass the leadership on.
+    StandIn,
+    /// How far is the receiver from the nearest majority?
+    Distance,
+    /// The sessions that this leader no longer renews without the log.
+    Overdue {
+        leader: Vote,
+        marks: Vec<Mark>,
+    },
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
         vote: Vote,
@@ -324,6 +334,10 @@ pub(crate) enum VoterResponse {
     Progress {
         last: Option<LogId>,
         committed: Option<LogId>,
+    },
+    /// The response to [`VoterRequest::Distance`].
+    Distance {
+        millis: u64,
     },
 }
 
@@ -395,7 +409,10 @@ wire! {
         14 Synced,
         15 IsPrefix { log, membership: RaftForm },
         16 HasWrite(write),
-        17 HasEntry(entry: RaftForm)
+        17 HasEntry(entry: RaftForm),
+        18 StandIn,
+        19 Distance,
+        20 Overdue { leader: RaftForm, marks: Unbounded }
     }
     enum VoterResponse {
         4 Vote(response: RaftForm),
@@ -405,6 +422,7 @@ wire! {
         8 Hello { disk, has_members, setup, commands: Last },
         9 Failed(why),
         10 Progress { last: RaftForm, committed: RaftForm },
+        11 Distance { millis },
         else AppendEntries: RaftForm
     }
     struct Setup { groups, voters: Unbounded }

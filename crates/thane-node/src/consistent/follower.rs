@@ -181,6 +181,8 @@ pub(super) struct Follower {
     next_poll: Option<Instant>,
     active_until: Instant,
     poll_timeout: Backoff,
+    /// How long the voters have recently needed to confirm that they have a quorum.
+    quorum_time: Duration,
     download: Option<Download>,
     /// Whether the source has reported that the replica contains commands that the voters no longer
     /// have. Confirmations are meaningless until a snapshot replaces it.
@@ -241,6 +243,7 @@ impl Follower {
             next_poll: None,
             active_until: now,
             poll_timeout: POLL_TIMEOUT,
+            quorum_time: Duration::ZERO,
             download: None,
             is_diverged: false,
             wanted_revision: 0,
@@ -831,6 +834,9 @@ impl Follower {
             return;
         };
         self.failures = Failures::default();
+        if let Some(assurance) = &assurance {
+            self.note_quorum_time(Duration::from_millis(assurance.age_ms));
+        }
         if assurance.as_ref().is_some_and(|it| it.is_diverged) {
             self.is_diverged = true;
             return self.poll_at_once();

@@ -87,6 +87,7 @@ impl<M: Member> RaftGroup<M> {
             | VoterRequest::Vote(VoteRequest { vote, .. })
             | VoterRequest::InstallSnapshot { vote, .. }
             | VoterRequest::SnapshotPart { vote, .. }
+            | VoterRequest::Overdue { leader: vote, .. }
                 if is_other(vote.leader_id.node_id) || is_superseded(vote.leader_id.term, term) =>
             {
                 return false;

@@ -62,7 +62,7 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Raft rejects writes while the leader's lease has lapsed, which one late heartbeat can cause.
+    /// Holds a write while the leader's lease has lapsed, so that it is not in doubt if the quorum is gone.
     /// The write is not retried in a later term, where an expiry that it contains may be premature.
     async fn write_with_lease(
         &self,
@@ -70,18 +70,18 @@ impl<M: Member> RaftGroup<M> {
     ) -> Result<Vec<Outcome>, NotCommitted> {
         let term = self.term();
         while self.term() == term {
-            match self.raft.client_write(Arc::clone(&command)).await {
-                Ok(response) => return Ok(response.data),
-                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(leader))) => {
-                    if !self.with_metrics(|metrics| self.can_commit(metrics))
-                        || self.is_transferring()
-                    {
-                        return Err(NotCommitted::NotLeader(
-                            leader.leader_node.map(|node| node.addr),
-                        ));
+            let mut leader = None;
+            if self.with_metrics(|metrics| !self.leads(metrics) || self.is_leased(metrics)) {
+                match self.raft.client_write(Arc::clone(&command)).await {
+                    Ok(response) => return Ok(response.data),
+                    Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
+                        leader = to.leader_node.map(|node| node.addr);
                     }
+                    Err(_) => return Err(NotCommitted::Unknown),
                 }
-                Err(_) => return Err(NotCommitted::Unknown),
+            }
+            if !self.with_metrics(|metrics| self.can_commit(metrics)) || self.is_transferring() {
+                return Err(NotCommitted::NotLeader(leader));
             }
             sleep(TICK / 10).await;
         }

@@ -2,16 +2,18 @@
 //! dissertation).
 //!
 //! Concurrent callers share a round. A follower sends one request to the leader for all its
-//! members, and the leader contacts a quorum once for all voters.
+//! members, and the leader contacts a quorum once for all voters. Rounds overlap only if they are slow.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openraft::ReadPolicy;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared, WeakShared};
+use openraft::LinearizerOption;
 use thane::sync::lock;
 use thane::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question, service};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::RaftGroup;
 use crate::member::{Member, PlantedBug};
@@ -21,6 +23,10 @@ use crate::member::{Member, PlantedBug};
 const LEADER_TIMEOUT: Duration = Duration::from_millis(800);
 /// Maximum time for a round of heartbeats, or for applying the confirmed commands.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Maximum time that a round delays the next one. It equals the interval of heartbeats, so overlapping
+/// rounds cause no further traffic at the leader.
+const OVERLAP_AFTER: Duration = Duration::from_millis(100);
 
 /// Evidence that the replica had every committed command at some time.
 #[derive(Debug, Clone)]
@@ -49,11 +55,25 @@ impl Confirmation {
 /// A confirmation, or the response that explains why there is none.
 pub(super) type Confirmed = Result<Confirmation, Answer>;
 
+/// A round, which its callers drive.
+#[derive(Debug)]
+struct Round {
+    number: u64,
+    began: Instant,
+    result: Option<WeakShared<BoxFuture<'static, Confirmed>>>,
+}
+
+impl Round {
+    fn running(&self) -> Option<Shared<BoxFuture<'static, Confirmed>>> {
+        self.result.as_ref()?.upgrade()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
     started: AtomicU64,
-    /// The number and the result of the last round. The lock is held during a round.
-    last_round: tokio::sync::Mutex<Option<(u64, Confirmed)>>,
+    /// The lock is held by the caller that will start the next round.
+    last_round: tokio::sync::Mutex<Option<Round>>,
     last_success: Mutex<Option<Confirmation>>,
 }
 
@@ -66,27 +86,46 @@ impl<M: Member> RaftGroup<M> {
     /// Like [`RaftGroup::confirm`], but starts no round within `gap` of the last one, so that more
     /// callers share each.
     pub(super) async fn confirm_spaced(self: &Arc<Self>, gap: Duration) -> Confirmed {
-        let Confirmations {
-            started,
-            last_round,
-            last_success,
-        } = &self.confirmations;
-        let too_early = started.load(Ordering::SeqCst);
+        let too_early = self.confirmations.started.load(Ordering::SeqCst);
+        let last_success = &self.confirmations.last_success;
         let due = lock(last_success).as_ref().map(|last| last.at + gap);
         if let Some(due) = due.filter(|due| *due > Instant::now()) {
             sleep_until(due).await;
         }
-        let mut last_round = last_round.lock().await;
-        if let Some((_, result)) = last_round.as_ref().filter(|(round, _)| *round > too_early) {
-            return result.clone();
+        self.round_after(too_early).await.await
+    }
+
+    /// Returns a round with a higher number, and starts it if necessary.
+    async fn round_after(
+        self: &Arc<Self>,
+        too_early: u64,
+    ) -> Shared<BoxFuture<'static, Confirmed>> {
+        let mut last_round = self.confirmations.last_round.lock().await;
+        if let Some(last) = last_round.as_ref()
+            && let Some(running) = last.running()
+        {
+            if last.number > too_early {
+                return running;
+            }
+            _ = timeout_at(last.began + OVERLAP_AFTER, running).await;
         }
-        let round = started.fetch_add(1, Ordering::SeqCst) + 1;
-        let result = self.confirm_once().await;
-        if let Ok(confirmation) = &result {
-            *lock(last_success) = Some(confirmation.clone());
-        }
-        *last_round = Some((round, result.clone()));
+        let number = self.confirmations.started.fetch_add(1, Ordering::SeqCst) + 1;
+        let result = Arc::clone(self).run_round().boxed().shared();
+        *last_round = Some(Round {
+            number,
+            began: Instant::now(),
+            result: result.downgrade(),
+        });
         result
+    }
+
+    async fn run_round(self: Arc<Self>) -> Confirmed {
+        let confirmation = self.confirm_once().await?;
+        let mut last = lock(&self.confirmations.last_success);
+        if last.as_ref().is_none_or(|last| last.at <= confirmation.at) {
+            *last = Some(confirmation.clone());
+        }
+        Ok(confirmation)
     }
 
     /// Returns the last confirmation if it is recent enough, and otherwise obtains a new
@@ -125,7 +164,8 @@ impl<M: Member> RaftGroup<M> {
 
     /// Starts a round in the background, unless one is running.
     pub(super) fn confirm_soon(self: &Arc<Self>) {
-        if self.confirmations.last_round.try_lock().is_ok() {
+        let last_round = self.confirmations.last_round.try_lock();
+        if last_round.is_ok_and(|last| last.as_ref().and_then(Round::running).is_none()) {
             let raft_group = Arc::clone(self);
             tokio::spawn(async move { raft_group.confirm().await });
         }
@@ -148,7 +188,8 @@ impl<M: Member> RaftGroup<M> {
             }),
             Some(Answer::Led(Some(leader))) => {
                 let revision = self.ask_leader(&leader).await.ok_or(Answer::Led(None))?;
-                let applied = timeout(ROUND_TIMEOUT, self.shared.replica.reaches(revision)).await;
+                let time_limit = ROUND_TIMEOUT + self.quorum_delay();
+                let applied = timeout(time_limit, self.shared.replica.reaches(revision)).await;
                 applied
                     .map(|()| Confirmation {
                         leader,
@@ -164,14 +205,11 @@ impl<M: Member> RaftGroup<M> {
     /// Whether a quorum confirms in time that this voter leads, and it has applied everything that
     /// was committed before.
     pub(super) async fn is_up_to_date(&self, time_limit: Duration) -> bool {
-        matches!(
-            timeout(
-                time_limit,
-                self.raft.ensure_linearizable(ReadPolicy::ReadIndex)
-            )
-            .await,
-            Ok(Ok(_))
-        )
+        let read_index = LinearizerOption::new(Some(Duration::ZERO), true);
+        let read_index = read_index.with_wait_timeout(self.lease());
+        let confirmed = self.raft.ensure_linearizable(read_index);
+        let confirmed = timeout(time_limit + self.quorum_delay(), confirmed).await;
+        matches!(confirmed, Ok(Ok(_)))
     }
 
     async fn ask_quorum(self: &Arc<Self>) -> Result<u64, Answer> {
@@ -195,9 +233,10 @@ impl<M: Member> RaftGroup<M> {
             ..Hints::default()
         };
         let question = hints.after(&Question::Ends(vec![KEYS_TOPIC]));
+        let time_limit = LEADER_TIMEOUT + self.quorum_delay();
         let response = self
             .member
-            .call(leader, service(self.group), question, LEADER_TIMEOUT)
+            .call(leader, service(self.group), question, time_limit)
             .await
             .ok()?;
         match Answer::decode(&response) {

@@ -16,7 +16,10 @@ use super::{
     RaftGroup, TICK, stopped,
 };
 use crate::member::Member;
-use crate::types::{ANY_DISK, DiskId, LogId, TypeConfig, Vote};
+use crate::types::{DiskId, LogId, TypeConfig};
+
+/// Minimum time between two campaigns. It covers two syncs of a slow disk.
+const CAMPAIGN_PAUSE: Duration = Duration::from_millis(150);
 
 /// The state that was last logged, so that only changes are logged.
 #[derive(Debug, Default)]
@@ -42,6 +45,7 @@ impl<M: Member> RaftGroup<M> {
             let metrics = self.metrics();
             let leads = self.leads(&metrics);
             self.shared.leads.store(leads, Ordering::Relaxed);
+            self.review_lease(&metrics);
             self.log_changes(&metrics, leads, &mut logged);
             if leads {
                 self.detect_stall(&metrics, &mut progress);
@@ -74,13 +78,26 @@ impl<M: Member> RaftGroup<M> {
                 continue;
             }
             if self.network.last_contact.leader_silence() > ELECTION_TIMEOUT {
-                // Raft ignores this unless this voter may campaign, and `failed` reports any error.
-                _ = self.raft.trigger().elect(true).await;
+                self.campaign().await;
             }
-            // Random backoff after a split vote.
-            let chance = self.member.clock() ^ self.own;
-            rests_until = Instant::now() + Duration::from_millis(150 + chance % 150);
+            rests_until = Instant::now() + self.campaign_pause();
         }
+    }
+
+    /// Starts a pre-vote. Raft ignores it unless this voter may campaign, and `failed` reports any error.
+    async fn campaign(&self) {
+        if self.with_metrics(|metrics| self.is_leased(metrics)) {
+            return;
+        }
+        _ = self.end_lease(self.term()).await;
+        _ = self.raft.trigger().elect(true).await;
+    }
+
+    /// The time for a pre-vote and a vote, with a random part that resolves a split vote.
+    fn campaign_pause(&self) -> Duration {
+        let pause = CAMPAIGN_PAUSE + self.quorum_delay() / 2;
+        let chance = (self.member.clock() ^ self.own) % 150;
+        pause + pause * chance as u32 / 150
     }
 
     /// Logs when this voter gains or loses leadership, and when it loses or regains the quorum.
@@ -134,31 +151,24 @@ impl<M: Member> RaftGroup<M> {
         if !self.may_vote_for(request.last_log_id) {
             return Ok(VoteResponse::new(own_vote, self.log.last(), false));
         }
+        let candidate = request.vote.leader_id.node_id;
         // A successor that runs an earlier release does not mention the transfer.
-        if self.successor() == Some(request.vote.leader_id.node_id) {
+        let is_successor = self.successor() == Some(candidate);
+        if is_successor || !self.with_metrics(|metrics| self.is_leased(metrics)) {
             request.leadership_transfer_from = Some(own_vote);
         }
         let response = self.raft.vote(request).await.map_err(stopped)?;
         if response.vote_granted {
-            self.network.last_contact.heard_from_leader();
+            self.network.last_contact.heard_from_leader(candidate);
         }
         Ok(response)
     }
 
     /// Whether this voter grants a pre-vote to a candidate whose log ends here.
-    pub(super) async fn would_vote(&self, last: Option<LogId>) -> Result<bool, Error> {
-        // Raft's lease does not cover the heartbeats of an earlier release, or a vote that was just
-        // granted.
-        if self.network.last_contact.leader_silence() < PRE_VOTE_SILENCE || !self.may_vote_for(last)
-        {
-            return Ok(false);
-        }
-        let request = VoteRequest::new(Vote::new(self.term() + 1, ANY_DISK), last);
-        Ok(self
-            .raft
-            .pre_vote(request)
-            .await
-            .map_err(stopped)?
-            .vote_granted)
+    pub(super) fn would_vote(&self, last: Option<LogId>) -> bool {
+        // The lease does not cover a vote that was just granted.
+        let has_leader = self.network.last_contact.leader_silence() < PRE_VOTE_SILENCE
+            || self.with_metrics(|metrics| self.is_leased(metrics));
+        !has_leader && last >= self.log.last() && self.may_vote_for(last)
     }
 }

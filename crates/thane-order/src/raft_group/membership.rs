@@ -89,6 +89,7 @@ impl<M: Member> RaftGroup<M> {
                 let disk =
                     named(&name).ok_or_else(|| Error::not_found(format!("{name} is no voter")))?;
                 if disk == self.own {
+                    self.stay_in_term(self.term());
                     return Ok(());
                 }
                 let _changing = self.begin_change().await?;

@@ -1,4 +1,4 @@
-//! The leader's responses to renewals. It normally [extends](crate::extensions) the leases without
+//! The leader's responses to renewals. It normally [extends](crate::leases) the leases without
 //! the log, so that a renewal costs other members nothing. The response reports on each session, so
 //! that its holder does not depend on a replica that may be far behind.
 
@@ -110,9 +110,10 @@ impl<M: Member> RaftGroup<M> {
         if let Some(refusal) = self.cannot_decide() {
             return Err(refusal);
         }
+        let tenure = self.tenure().ok_or(Answer::Led(None))?;
         Ok(self.shared.replica.read(|store| {
-            let mut extensions = lock(&self.extensions);
-            let extend = |id| extensions.extend(store, id, Instant::now());
+            let mut leases = lock(&self.leases);
+            let extend = |id| leases.extend(store, tenure, id, Instant::now());
             SessionReport::of(store, sessions, extend)
         }))
     }

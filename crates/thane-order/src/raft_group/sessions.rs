@@ -6,11 +6,13 @@ use std::time::Duration;
 use thane::CollectExt;
 use thane::consistent::{Command, ConsistentStore, Session, SessionId};
 use thane::sync::lock;
+use thane::task::boxed;
 use tokio::time::Instant;
 
-use super::RaftGroup;
-use crate::leases::Leases;
+use super::{RPC_TIMEOUT, RaftGroup};
+use crate::leases::{Due, Mark, Tenure};
 use crate::member::{Member, PlantedBug};
+use crate::types::{LeaderId, Vote, VoterRequest};
 
 /// How often the leader checks for expired sessions.
 const LOOK: Duration = Duration::from_millis(100);
@@ -22,60 +24,80 @@ const MEMBER_CHECK: &str = "serfHealth";
 impl<M: Member> RaftGroup<M> {
     /// Ends expired sessions and lock delays.
     pub(super) async fn keep_sessions(self: Arc<Self>) {
-        let mut leases = Leases::default();
-        let mut term = 0;
         for look in 0_u64.. {
             tokio::time::sleep(LOOK).await;
-            let is_used = self.shared.replica.revision() > 0;
-            if !is_used || self.cannot_lead().is_some() || self.cannot_decide().is_some() {
-                // A new leader restarts all timers. So does a leader after an outage, during which
-                // no session could be renewed.
-                leases = Leases::default();
+            let replica = &self.shared.replica;
+            if replica.revision() == 0 {
                 continue;
             }
-            if self.term() != term {
-                // Another leader may have extended leases since the last look, without the log.
-                term = self.term();
-                leases = Leases::default();
-            }
-            let mut due = self
-                .shared
-                .replica
-                .read(|store| leases.due(store, Instant::now()));
+            let delays =
+                replica.read(|store| lock(&self.leases).ended_delays(store, Instant::now()));
+            let can_renew = self.cannot_lead().is_none() && self.cannot_decide().is_none();
+            let Some(tenure) = self.tenure().filter(|_| can_renew) else {
+                lock(&self.leases).interrupt();
+                continue;
+            };
+            let Due {
+                mut commands,
+                marks,
+            } = replica.read(|store| lock(&self.leases).due(store, tenure, Instant::now()));
+            self.send_marks(tenure.leader, &marks);
             if self.member.has_bug(PlantedBug::EndsSessionsByClock) {
-                let now = self.member.clock();
-                due = self.shared.replica.read(|store| {
-                    let is_over =
-                        |session: &Session| now.saturating_sub(session.since) > session.lease_ms;
-                    store
-                        .sessions()
-                        .filter(|(_, session)| is_over(session))
-                        .map(|(id, _)| Command::End(id))
-                        .collect()
-                });
+                commands = self.sessions_over_by_clock();
             }
+            commands.extend(delays);
             if look % LOOKS_FOR_MEMBERS == 0 {
-                due.extend(
-                    self.sessions_of_lost_members(&mut leases)
-                        .await
-                        .into_iter()
-                        .map(Command::End),
-                );
+                let lost = self.sessions_of_lost_members().await;
+                commands.extend(lost.into_iter().map(Command::End));
             }
-            if self.term() != term {
-                continue;
-            }
-            self.shared
-                .replica
-                .read(|store| lock(&self.extensions).filter(store, &mut due, Instant::now()));
-            if !due.is_empty() {
+            // Another leader may have extended the leases in the meantime.
+            if !commands.is_empty() && self.tenure() == Some(tenure) {
                 // If this fails, the next round retries.
-                _ = self.decide(due, 0).await;
+                _ = self.decide(commands, 0).await;
             }
         }
     }
 
-    async fn sessions_of_lost_members(&self, leases: &mut Leases) -> Vec<SessionId> {
+    /// Identifies this voter's leadership, once it has applied all entries of earlier leaders.
+    pub(super) fn tenure(&self) -> Option<Tenure> {
+        let leader = self.with_metrics(|metrics| metrics.vote.leader_id);
+        let previous = *lock(&self.shared.previous_leader);
+        let is_own = leader.node_id == self.own && self.has_epoch(leader.term);
+        is_own.then_some(Tenure { leader, previous })
+    }
+
+    /// A voter that misses the marks restarts those leases if it is elected, so nothing is retried.
+    fn send_marks(&self, leader: LeaderId, marks: &[Mark]) {
+        if marks.is_empty() {
+            return;
+        }
+        for (disk, name) in self.others(&self.metrics()) {
+            let network = self.network.clone();
+            let request = VoterRequest::Overdue {
+                leader: Vote::new_committed(leader.term, leader.node_id),
+                marks: marks.to_vec(),
+            };
+            tokio::spawn(boxed(async move {
+                _ = network.call(&name, disk, &request, RPC_TIMEOUT).await;
+            }));
+        }
+    }
+
+    pub(super) fn note_overdue(&self, leader: LeaderId, marks: &[Mark]) {
+        let replica = &self.shared.replica;
+        replica.read(|store| lock(&self.leases).note_marks(store, leader, marks, Instant::now()));
+    }
+
+    fn sessions_over_by_clock(&self) -> Vec<Command> {
+        let now = self.member.clock();
+        let is_over = |session: &Session| now.saturating_sub(session.since) > session.lease_ms;
+        self.shared.replica.read(|store| {
+            let over = store.sessions().filter(|(_, session)| is_over(session));
+            over.map(|(id, _)| Command::End(id)).collect()
+        })
+    }
+
+    async fn sessions_of_lost_members(&self) -> Vec<SessionId> {
         let bound = self.shared.replica.read(|store: &ConsistentStore| {
             let sessions = store
                 .sessions()
@@ -90,7 +112,7 @@ impl<M: Member> RaftGroup<M> {
             .member
             .lost(bound.iter().map(|(_, member)| member.clone()).collect_set())
             .await;
-        let lost = leases.gone(absent, now);
+        let lost = lock(&self.leases).gone(absent, now);
         bound
             .into_iter()
             .filter(|(_, member)| lost.contains(member))

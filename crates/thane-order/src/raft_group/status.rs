@@ -1,6 +1,7 @@
 //! The group's status as this voter sees it, from which agents work out how many more voters may
 //! fail.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,37 +9,65 @@ use openraft::BasicNode;
 use thane::SortExt;
 use thane::topics::authority::{Answer, Question, Voter, VoterStatus, service};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::{ELECTION_TIMEOUT, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup};
+use crate::distance::DISTANCE_MAX;
 use crate::member::Member;
-use crate::types::DiskId;
+use crate::types::{DiskId, VoterResponse};
 
-/// The interval at which a follower contacts the other voters.
+/// The interval at which a voter contacts the other voters.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A follower reports a voter as reachable if it has responded within this time, so one slow probe
 /// does not count.
-const PROBED_FOR: Duration = Duration::from_secs(4);
+pub(super) const PROBED_FOR: Duration = Duration::from_secs(4);
 
 impl<M: Member> RaftGroup<M> {
-    /// Tests the connections that an election would need. Raft itself does not use them while it
-    /// has a leader.
+    /// Measures the round trips, and tests the connections that an election would need. Raft itself
+    /// does not use those while it has a leader.
     pub(super) async fn probe_voters(self: Arc<Self>) {
         let mut probes = JoinSet::new();
+        // One probe at a time, so that a pause yields only one slow sample.
+        let mut pending = BTreeSet::new();
         loop {
-            tokio::time::sleep(PROBE_INTERVAL).await;
-            while probes.try_join_next().is_some() {}
-            let metrics = self.metrics();
-            if self.leads(&metrics) || !self.is_voter(&metrics) {
-                continue;
+            while let Some(Ok(id)) = probes.try_join_next() {
+                pending.remove(&id);
             }
-            for (id, name) in self.others(&metrics) {
-                let network = self.network.clone();
-                let hello = self.setup.hello(false);
-                probes.spawn(Box::pin(async move {
-                    drop(network.call(&name, id, &hello, PROBED_FOR).await);
-                }));
+            let metrics = self.metrics();
+            let others = self.others(&metrics);
+            let is_voter = |id| others.iter().any(|(other, _)| *other == id);
+            let contact = &self.network.last_contact;
+            contact.with_distances(|it| it.retain(is_voter));
+            for (id, name) in others {
+                if self.is_voter(&metrics) && pending.insert(id) {
+                    probes.spawn(Box::pin(Arc::clone(&self).probe(id, name)));
+                }
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    async fn probe(self: Arc<Self>, id: DiskId, name: String) -> DiskId {
+        let hello = self.setup.hello(false).encode(id);
+        let service = crate::network::service(self.group);
+        let began = Instant::now();
+        let response = self.member.call(&name, service, hello, PROBED_FOR).await;
+        let response = response.ok().and_then(|it| VoterResponse::decode(&it).ok());
+        if let Some(VoterResponse::Hello { .. }) = response {
+            let contact = &self.network.last_contact;
+            contact.with_distances(|it| it.record(id, began.elapsed()));
+            // A leader counts only the voters that respond to its heartbeats.
+            if !self.with_metrics(|metrics| self.leads(metrics)) {
+                contact.answered(id);
             }
         }
+        id
+    }
+
+    /// Whether a quorum that needs this voter would be too slow for the members.
+    fn is_too_far(&self, id: DiskId) -> bool {
+        let contact = &self.network.last_contact;
+        contact.with_distances(|it| it.distance(id)) > Some(DISTANCE_MAX)
     }
 
     pub(crate) async fn status(&self) -> VoterStatus {
@@ -83,7 +112,7 @@ impl<M: Member> RaftGroup<M> {
             Voter {
                 name: node.addr.clone(),
                 has_vote,
-                is_reached: is_reached && !(is_loading && has_vote),
+                is_reached: is_reached && !(is_loading && has_vote) && !self.is_too_far(*id),
                 behind: behind.filter(|_| leads),
             }
         };

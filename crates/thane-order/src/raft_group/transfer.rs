@@ -56,13 +56,23 @@ impl<M: Member> RaftGroup<M> {
                 .await;
         }
         *lock(&self.successor) = Some(successor);
-        wait_until(RPC_TIMEOUT, || self.has_replicated_everything(successor)).await;
-        if self.agrees(name, successor, &VoterRequest::Campaign).await
+        let delay = self.quorum_delay();
+        wait_until(RPC_TIMEOUT + delay, || {
+            self.has_replicated_everything(successor)
+        })
+        .await;
+        let stands_in =
+            self.member.is_stopping() && self.agrees(name, successor, &VoterRequest::StandIn).await;
+        if stands_in
+            || self.agrees(name, successor, &VoterRequest::Campaign).await
             || self
                 .agrees(name, successor, &VoterRequest::TimeoutNow)
                 .await
         {
-            wait_until(5 * ELECTION_TIMEOUT, || self.other_leader().is_some()).await;
+            wait_until(5 * ELECTION_TIMEOUT + delay, || {
+                self.other_leader().is_some()
+            })
+            .await;
         }
         *lock(&self.successor) = None;
         if self.other_leader() == Some(successor) {
@@ -108,8 +118,7 @@ impl<M: Member> RaftGroup<M> {
         Ok(VoterResponse::Yes)
     }
 
-    /// Ends this follower's lease, so that it can vote for a successor that does not mention the
-    /// transfer.
+    /// Ends openraft's lease on this follower, so that it can campaign or vote.
     pub(super) async fn end_lease(&self, term: u64) -> Result<VoterResponse, Error> {
         let vote = self.with_metrics(|metrics| metrics.vote);
         if vote.leader_id.term == term {

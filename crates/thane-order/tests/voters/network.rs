@@ -1,5 +1,6 @@
 //! Voters and their storage under the faults of a test network.
 
+mod distance;
 mod overload;
 mod partial;
 mod renewals;

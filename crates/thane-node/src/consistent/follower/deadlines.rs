@@ -19,6 +19,11 @@ pub(super) const POLL_TIMEOUT: Backoff =
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// The confirmation timeouts: initially, and after every voter has failed.
 pub(super) const CONFIRM_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
+/// A request gets this many times as long as a recent confirmation has taken at its voter. Between
+/// distant voters, those take one round trip at the leader, and up to three at a follower.
+const CONFIRMATIONS_PER_TIMEOUT: u32 = 3;
+/// Maximum timeout for that reason. It leaves a read the time to try another voter.
+const DISTANT_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// Maximum time that a read waits once the replica is stale and every voter has failed. Trying each
 /// unresponsive voter would take too long: `consul lock` retries three times before it stops its
 /// job, and all of that must fit within the lock delay.
@@ -70,12 +75,22 @@ impl Follower {
         if self.download.is_some() {
             PART_TIMEOUT
         } else {
-            self.poll_timeout.delay()
+            self.poll_timeout.delay().max(self.distant_timeout())
         }
     }
 
     fn confirm_time(&self) -> Duration {
-        CONFIRM_TIMEOUTS[usize::from(self.failures.rounds > 0)]
+        CONFIRM_TIMEOUTS[usize::from(self.failures.rounds > 0)].max(self.distant_timeout())
+    }
+
+    /// The time that the distance between the voters explains.
+    fn distant_timeout(&self) -> Duration {
+        (CONFIRMATIONS_PER_TIMEOUT * self.quorum_time).min(DISTANT_TIMEOUT_MAX)
+    }
+
+    /// Records how long a voter has needed for a confirmation.
+    pub(super) fn note_quorum_time(&mut self, time: Duration) {
+        self.quorum_time = time.min(DISTANT_TIMEOUT_MAX).max(self.quorum_time / 2);
     }
 
     fn poll_deadline(&self) -> Option<Instant> {
