@@ -67,6 +67,17 @@ class Publishing(ClusterTest):
             client.publish_async("doubted", "2")
             self.assertRaises(InDoubtError, Background(lambda: client.flush("doubted")).result)
 
+    def test_queued_messages_are_sent_before_the_process_exits(self) -> None:
+        program = """if True:
+            import thane
+            client = thane.Client()
+            for number in range(500):
+                client.publish_async("exiting", str(number))
+        """
+        dev.client.create_topic("exiting")
+        subprocess.run([sys.executable, "-c", program], env=dev.environment(), check=True, timeout=PATIENCE)
+        self.assertEqual(read(dev.client, "exiting", 500)[-1], b"499")
+
     def test_a_forked_child_does_not_repeat_queued_messages(self) -> None:
         program = """if True:
             import os, sys, thane

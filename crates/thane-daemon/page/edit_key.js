@@ -46,7 +46,7 @@ function keyForm(app, kind, found, fields, verb, describe) {
       return [`The current value is valid JSON, but the new value is not. ${next}`, h('pre', {}, error)];
     }
     const keys = [{ ...change, cas: seen?.version ?? '0', flags: (seen ?? found)?.flags }];
-    const refused = await app.change('POST', 'thane/replace-keys', { space: SPACES[kind], keys });
+    const refused = await app.change('POST', 'thane/replace-keys', { space: SPACES[kind], local: true, keys });
     if (!refused) return app.go({ show: change.delete ? '' : `${kind}/${change.key}` });
     if (refused.status !== 409) return refused.text;
     if (!found) return 'A key with this name already exists. Nothing was changed.';

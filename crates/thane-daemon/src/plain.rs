@@ -4,7 +4,11 @@
 //! agent is *plain*: it offers only what Serf does. An agent without a data directory forgets its
 //! replicas at a restart, so it accepts no writes to them unless it is `ephemeral`.
 
+use axum::Router;
+use axum::extract::Request;
+use axum::middleware::{Next, from_fn};
 use thane::{Error, Node, presence};
+use thane_http::ApiError;
 
 const WITHOUT_PROTECTION: &str = "this agent has no gossip key or identities, so any host could \
     join it and read its data. Protect the cluster with -encrypt or 'thane init', or start the \
@@ -19,6 +23,8 @@ pub(crate) struct Safeguards {
     pub(crate) is_plain: bool,
     /// Writes to the store and to topics are refused.
     pub(crate) is_read_only: bool,
+    /// The agent has an HTTP address, with which version 0.1.4 also offered services.
+    pub(crate) serves_http: bool,
 }
 
 impl Safeguards {
@@ -41,6 +47,20 @@ impl Safeguards {
         Ok(())
     }
 
+    /// Makes a plain agent refuse Consul's API, whose catalog and keys would look empty.
+    pub(crate) fn restrict(self, consul: Router) -> Router {
+        if !self.is_plain {
+            return consul;
+        }
+        consul.route_layer(from_fn(move |request: Request, next: Next| async move {
+            if request.uri().path().starts_with("/v1/") {
+                let refusal = Error::disabled(self.explain("Consul's API"));
+                return Err(ApiError::from(refusal));
+            }
+            Ok(next.run(request).await)
+        }))
+    }
+
     pub(crate) fn apply(self, node: &Node) {
         if self.is_read_only {
             node.refuse_replicated_writes(Error::denied(WITHOUT_DISK));
@@ -52,6 +72,10 @@ impl Safeguards {
     pub(crate) async fn ensure_upgrade_is_complete(self, node: &Node) -> Result<(), Error> {
         const DATA: &str = "the keys or topics that members of version 0.1.4 have";
         if self.is_plain {
+            if self.serves_http && presence::has_earlier_catalog(node).await {
+                let catalog = "the services that members of version 0.1.4 offer";
+                return Err(Error::disabled(self.explain(catalog)));
+            }
             if presence::has_earlier_replica_with_data(node).await? {
                 return Err(Error::disabled(self.explain(DATA)));
             }

@@ -78,6 +78,9 @@ pub(crate) const AUTHORITY_SERVICE: u8 = 1;
 pub(crate) const RAFT_SERVICE: u8 = 16;
 /// Added to a service's number, this selects a third connection.
 pub(crate) const BULK_LINES: u8 = 128;
+/// The agent's call service that reports whether a cluster has external services or prepared queries.
+#[doc(hidden)]
+pub const CATALOG_RECORDS_SERVICE: u8 = 26;
 /// The agent's call service that tells a member about a new session that is bound to its checks.
 #[doc(hidden)]
 pub const BOUND_SESSION_SERVICE: u8 = 27;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use thane_core::presence::{self, Finding, Inquiry, STORED_LAYERS};
-use thane_core::{Error, Status};
+use thane_core::{Capabilities, Error, Member, Status};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::Node;
@@ -48,6 +48,28 @@ async fn earlier_replicas(node: &Node) -> Vec<(u8, SocketAddr)> {
         layers.collect()
     });
     replicas.await.unwrap_or_default()
+}
+
+async fn members_that(node: &Node, announce: fn(Capabilities) -> bool) -> Vec<Member> {
+    let members = node.read(move |core| {
+        let members = core.member_capabilities();
+        let selected = members.filter(|(_, announced)| announce(*announced));
+        selected.map(|(member, _)| member).collect()
+    });
+    members.await.unwrap_or_default()
+}
+
+/// Whether a live member of version 0.1.4 replicates the service catalog.
+pub async fn has_earlier_catalog(node: &Node) -> bool {
+    let members = members_that(node, presence::has_earlier_catalog).await;
+    members.iter().any(|member| member.status == Status::Alive)
+}
+
+/// The members that replicate the service catalog, and have not left.
+pub async fn members_with_catalog(node: &Node) -> Vec<Member> {
+    let mut members = members_that(node, presence::has_catalog).await;
+    members.retain(|member| matches!(member.status, Status::Alive | Status::Failed));
+    members
 }
 
 /// Whether a live member of version 0.1.4 replicates the store or topics.

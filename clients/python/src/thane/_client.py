@@ -125,7 +125,7 @@ class Client:
 
         This waits only while about 2 MB are queued for the topic. If it raises an error, the message was not queued.
 
-        Call `flush` to learn the outcome, and before the process exits. After a queued message has failed, the later
+        Call `flush` to learn the outcome, and before an event loop ends. After a queued message has failed, the later
         ones are dropped, and this method fails for that topic until `flush` has reported the error.
         """
         await self._publisher.enqueue(topic, to_bytes(payload))

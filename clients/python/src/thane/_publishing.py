@@ -107,7 +107,7 @@ class Publisher:
             queue[-1].payloads.append(payload)
             queue[-1].size += size
             if topic not in self._queues:
-                self._transport.runtime.spawn(self._drain(topic, queue), f"thane topic {topic}")
+                self._transport.runtime.spawn(self._drain(topic, queue), f"thane topic {topic}", delays_exit=True)
                 self._queues[topic] = queue
             return None
 

@@ -111,8 +111,8 @@ class Runtime(ABC):
         """Make a blocking call, which cannot be interrupted."""
 
     @abstractmethod
-    def spawn(self, coroutine: Coroutine[Any, Any, None], name: str) -> None:
-        """Run a coroutine in the background."""
+    def spawn(self, coroutine: Coroutine[Any, Any, None], name: str, *, delays_exit: bool = False) -> None:
+        """Run a coroutine in the background. An event loop cancels it in the end, even if it `delays_exit`."""
 
 
 class Blocking(Runtime):
@@ -134,8 +134,8 @@ class Blocking(Runtime):
     async def offload(self, call: Callable[[], T]) -> T:
         return call()
 
-    def spawn(self, coroutine: Coroutine[Any, Any, None], name: str) -> None:
-        threading.Thread(target=complete, args=(coroutine,), name=name, daemon=True).start()
+    def spawn(self, coroutine: Coroutine[Any, Any, None], name: str, *, delays_exit: bool = False) -> None:
+        threading.Thread(target=complete, args=(coroutine,), name=name, daemon=not delays_exit).start()
 
     def _wait(self, sock: socket.socket, call: Callable[[], T], timeout: float) -> T:
         def shut_down() -> None:
@@ -166,7 +166,7 @@ class Asyncio(Runtime):
     async def offload(self, call: Callable[[], T]) -> T:
         return await asyncio.to_thread(call)
 
-    def spawn(self, coroutine: Coroutine[Any, Any, None], name: str) -> None:
+    def spawn(self, coroutine: Coroutine[Any, Any, None], name: str, *, delays_exit: bool = False) -> None:
         task = asyncio.create_task(coroutine, name=name)
         self._background.add(task)
         task.add_done_callback(self._background.discard)

@@ -405,8 +405,6 @@ fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
     let data_dir = format!("-data-dir={}", folders.of("a"));
     let a = agent("a", None, &[&join, &data_dir]);
     run(&a, "ready -wait=1m");
-    // The agent records that it has caught up in the background, and no command shows that.
-    std::thread::sleep(std::time::Duration::from_secs(5));
     drop(seed);
     a.signal("TERM");
     a.wait();
@@ -424,6 +422,25 @@ fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
         export.status.success() && String::from_utf8_lossy(&export.stderr).contains("cut off"),
         "{export:?}"
     );
+}
+
+#[test]
+fn an_agent_without_services_does_not_omit_the_external_services_of_its_cluster() {
+    let folders = Folders::new();
+    let http = format!("-http-addr={}", crate::support::http::own_address(113));
+    let full = agent("full", None, &[&http]);
+    let bare = agent("bare", Some(&full), &[]);
+    run(&bare, "kv put color blue");
+    run(&full, "ready -wait=1m");
+    let save = format!("backup save {}", folders.of("backup"));
+    run(&bare, &save);
+
+    let node = r#"{"Node": "hosted", "Address": "192.0.2.7", "Service": {"Service": "db"}}"#;
+    let registered = full.ask_with("PUT", "/v1/catalog/register", "", node);
+    assert_eq!(registered.status, 200, "{registered:?}");
+    fails(&bare, &save, "such as 'full'");
+    run(&bare, &format!("{save} -stale"));
+    run(&full, &save);
 }
 
 #[test]

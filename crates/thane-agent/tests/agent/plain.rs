@@ -71,6 +71,29 @@ fn an_unprotected_agent_offers_only_what_serf_does() {
 }
 
 #[test]
+fn an_unprotected_agent_serves_members_and_events_over_http_but_no_catalog() {
+    let a = start(&[EXPOSED, &format!("-http-addr={}", own_address(111))]);
+    for line in ["ready", "reload", "doctor"] {
+        run(&a, line);
+    }
+    for path in ["/v1/thane/members", "/ui/", "/openapi.json"] {
+        assert_eq!(a.ask_with("GET", path, "", "").status, 200, "{path}");
+    }
+    for (method, path) in [
+        ("GET", "/v1/catalog/services"),
+        ("GET", "/v1/health/service/web"),
+        ("PUT", "/v1/agent/service/register"),
+        ("GET", "/v1/kv/color"),
+        ("GET", "/v1/thane/kv/color"),
+        ("GET", "/v1/thane/topics"),
+    ] {
+        let response = a.ask_with(method, path, "", "");
+        let is_explained = response.status >= 400 && response.body.contains("-insecure");
+        assert!(is_explained, "{path}: {response:?}");
+    }
+}
+
+#[test]
 fn an_unprotected_agent_does_not_start_if_it_would_stop_replicating() {
     for setting in [
         "-services",
@@ -126,13 +149,20 @@ fn an_agent_without_a_data_directory_writes_only_through_the_voters() {
 
 #[test]
 fn the_store_compares_versions_only_if_asked_to_do_so_locally() {
-    let a = agent("a", None, &[]);
+    let a = agent("a", None, &[&format!("-http-addr={}", own_address(112))]);
     refused(&a, &["kv", "put", "-cas=0", "job", "a"], "-local-cas");
     refused(
         &a,
         &["kv", "put", "-local-cas=", "job", "a"],
         "not a valid key version",
     );
+    let replace = |local| {
+        let keys = serde_json::json!([{ "key": "other", "value": "a", "cas": "0" }]);
+        let body = serde_json::json!({ "space": "store", "local": local, "keys": keys });
+        let response = a.ask_with("POST", "/v1/thane/replace-keys", "", &body.to_string());
+        response.status
+    };
+    assert_eq!([false, true, true].map(replace), [400, 204, 409]);
     run(&a, "kv put -local-cas=0 job a");
     assert!(!try_command(&a, &["kv", "put", "-local-cas=0", "job", "b"]).0);
     assert_eq!(run(&a, "kv get job"), "a\n");
@@ -147,7 +177,7 @@ fn a_cluster_of_one_needs_no_dns() {
 
 #[test]
 fn a_lookup_that_needs_fresh_data_fails_while_the_agent_is_cut_off() {
-    let http = format!("-http-addr={}", own_address(201));
+    let http = format!("-http-addr={}", own_address(110));
     let a = agent("a", None, &[&http]);
     let mut others = ["b", "c"].map(|name| agent(name, Some(&a), &["-services"]));
     run(&a, "services register -name=web -port=80");

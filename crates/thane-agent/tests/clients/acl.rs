@@ -32,6 +32,10 @@ pub(crate) struct Enforcing<'a> {
 
 impl<'a> Enforcing<'a> {
     pub(crate) fn start(last: u8, folder: &'a Folder) -> Self {
+        Self::start_with(last, folder, &[])
+    }
+
+    pub(crate) fn start_with(last: u8, folder: &'a Folder, flags: &[&str]) -> Self {
         let key = folder.path().join("operator.key");
         let public_key = thane(&["operator", "keygen", key.to_str().unwrap()], &[].into()).stdout;
         let settings = json!({
@@ -48,7 +52,7 @@ impl<'a> Enforcing<'a> {
             "-config-file={}",
             folder.write("agent.json", &settings.to_string())
         );
-        let mut agent = Agent::start_with_token(last, &[&flag], ROOT);
+        let mut agent = Agent::start_with_token(last, &[&[&*flag], flags].concat(), ROOT);
         ROOT.clone_into(&mut agent.token);
         Self { agent, folder }.when_ready()
     }

@@ -14,6 +14,9 @@ pub struct ReplaceDocument {
     /// `consistent` or `store`.
     space: String,
     keys: Vec<ReplacedDocument>,
+    /// Required for the store, which compares versions only with this agent's copy.
+    #[serde(default)]
+    local: bool,
 }
 
 /// Versions and flags are strings, because they exceed JavaScript's integer range.
@@ -45,6 +48,7 @@ impl ReplaceDocument {
             .collect::<Result<_, _>>()?;
         Ok(ReplaceKeys {
             space: self.space,
+            is_local: self.local,
             keys,
         })
     }

@@ -250,6 +250,7 @@ fn replace(client: &mut Client, space: KeySpace, changes: Vec<ReplacedKey>) -> C
         }
         client
             .call(&ReplaceKeys {
+                is_local: true,
                 space: space.name().to_owned(),
                 keys,
             })

@@ -46,6 +46,16 @@ pub fn layers_of_earlier_release(announced: Capabilities) -> impl Iterator<Item 
     layers.filter(move |_| !has(&HANDOVER_LAYER))
 }
 
+/// Whether a member replicates the service catalog, and runs version 0.1.4 or earlier.
+pub fn has_earlier_catalog(announced: Capabilities) -> bool {
+    has_catalog(announced) && !announced.has(Capabilities::layer(HANDOVER_LAYER))
+}
+
+/// Whether a member replicates the service catalog.
+pub fn has_catalog(announced: Capabilities) -> bool {
+    announced.has(Capabilities::layer(services::NUMBER))
+}
+
 /// The first step of a comparison with an empty replica, on an unencrypted stream.
 #[derive(Debug)]
 pub struct Inquiry {

@@ -33,7 +33,7 @@ use super::listeners::{self, HttpAddress, HttpListener, Reach};
 use super::settings::Settings;
 use crate::http::{self, ConsulControl};
 use crate::machine::Machine;
-use crate::operations::{Agent, Backend, doctor};
+use crate::operations::{Agent, Backend, backup, doctor};
 use crate::page::Page;
 use crate::page::agent::AgentSource;
 use crate::unix_listener::SocketFile;
@@ -200,12 +200,11 @@ impl ServingSettings {
             .map(|(_certificate, key)| key.as_path())
     }
 
-    /// Whether the settings enable services.
-    pub(super) fn is_on(&self) -> bool {
-        self.is_enabled || self.serves_http() || !self.dns_addrs.is_empty()
+    pub(super) fn needs_services(&self) -> bool {
+        self.is_enabled || !self.dns_addrs.is_empty()
     }
 
-    fn serves_http(&self) -> bool {
+    pub(super) fn serves_http(&self) -> bool {
         !self.http_addrs.is_empty()
     }
 }
@@ -303,7 +302,7 @@ impl Serving {
         let serving = &settings.serving;
         let has_cell = agent.node.cells().own().is_some();
         let serves_http = settings.has_services() && (has_cell || serving.serves_http());
-        if serves_http {
+        if serves_http && !agent.safeguards.is_plain {
             // This is the only place that sets the value, so it cannot fail.
             _ = agent.http_kv.set(serving.keys);
         }
@@ -316,27 +315,10 @@ impl Serving {
         }
         let registry = Registry::start_with(&agent.node, serving.check_tls.clone()).await;
         let registry = registry.map_err(|reason| anyhow!("Error restoring services: {reason}"))?;
-        register(&registry, settings.definitions.clone()).await?;
-        agent.set_registry(registry.clone());
-        servers.spawn(boxed(thane_http::answer_members(
-            agent.node.clone(),
-            registry.clone(),
-        )));
-        // Consul's API does this itself if it has sessions. Voters must do it in any case, because
-        // other agents may not have a full replica.
-        if !serves_http || serving.keys != KeysFrom::Order {
-            let queries = agent.node.services().prepared_queries();
-            servers.spawn(boxed(queries.run_upkeep_with_full_replica()));
-        }
-        if settings.data_dir.is_none() {
-            let registry = registry.clone();
-            let agent = Arc::clone(agent);
-            servers.spawn(boxed(async move {
-                registry.registered_by_program().await;
-                agent.loses_services.store(true, Ordering::Relaxed);
-                warn!(target: "agent", "services registered by clients will be lost when this agent exits; set \
-                     -data-dir to persist them");
-            }));
+        if !agent.safeguards.is_plain {
+            register(&registry, settings.definitions.clone()).await?;
+            let has_sessions = serves_http && serving.keys == KeysFrom::Order;
+            start_services(settings, agent, &registry, has_sessions, &mut servers);
         }
         let dns = start_dns(serving, agent).await?;
         if let Some(dns) = &dns {
@@ -422,6 +404,39 @@ impl Serving {
     }
 }
 
+/// Makes the registry available to clients and to other members.
+fn start_services(
+    settings: &Settings,
+    agent: &Arc<Agent>,
+    registry: &Registry,
+    has_sessions: bool,
+    tasks: &mut JoinSet<()>,
+) {
+    let node = &agent.node;
+    agent.set_registry(registry.clone());
+    tasks.spawn(boxed(thane_http::answer_members(
+        node.clone(),
+        registry.clone(),
+    )));
+    tasks.spawn(boxed(backup::report_catalog_records(node.clone())));
+    // Consul's API does this itself if it has sessions. Voters must do it in any case, because
+    // other agents may not have a full replica.
+    if !has_sessions {
+        let queries = node.services().prepared_queries();
+        tasks.spawn(boxed(queries.run_upkeep_with_full_replica()));
+    }
+    if settings.data_dir.is_none() {
+        let registry = registry.clone();
+        let agent = Arc::clone(agent);
+        tasks.spawn(boxed(async move {
+            registry.registered_by_program().await;
+            agent.loses_services.store(true, Ordering::Relaxed);
+            warn!(target: "agent", "services registered by clients will be lost when this agent exits; set \
+                 -data-dir to persist them");
+        }));
+    }
+}
+
 /// Starts the tasks that an agent needs even without services.
 fn start_upkeep(settings: &Settings, agent: &Arc<Agent>, backend: &Arc<Backend>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
@@ -474,7 +489,8 @@ fn site(api: &Api, agent: &Agent, backend: &Arc<Backend>, tasks: &mut JoinSet<()
     tasks.spawn(boxed(follows));
     let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
     let routes = http::routes(backend).merge(page.routes());
-    let site = api.guard(api.router_with(http::openapi::describe).merge(routes));
+    let consul = api.router_with(http::openapi::describe);
+    let site = api.guard(agent.safeguards.restrict(consul).merge(routes));
     let site = site
         .declaring(&http::DECLARATIONS)
         .admitted_by(agent.admission.clone())

@@ -430,12 +430,17 @@ impl Settings {
         }
     }
 
-    /// Whether this member publishes its services and keeps a copy of the catalog.
+    /// Whether this member publishes its services and keeps a copy of the catalog, unless it is plain.
     pub(super) fn has_services(&self) -> bool {
+        self.needs_services() || self.serving.serves_http()
+    }
+
+    /// Whether a setting is useless without services. HTTP also serves members, events and queries.
+    pub(super) fn needs_services(&self) -> bool {
         let Specs {
             services, checks, ..
         } = &self.definitions;
-        self.serving.is_on() || !services.is_empty() || !checks.is_empty()
+        self.serving.needs_services() || !services.is_empty() || !checks.is_empty()
     }
 
     /// The safeguards for an agent that listens on, and advertises, these addresses.
@@ -444,6 +449,7 @@ impl Settings {
         let has_key = self.encrypt_key.is_some() || self.keyring_file.is_some();
         let is_protected = has_key || self.config.text(keys::IDENTITY) == Some("required");
         Safeguards {
+            serves_http: self.serving.serves_http(),
             is_plain: is_reachable && !is_protected && !self.config.bool(keys::INSECURE),
             is_read_only: self.data_dir.is_none() && !self.config.bool(keys::EPHEMERAL),
         }
@@ -456,7 +462,7 @@ impl Settings {
             ("voters", !self.order.0.is_empty()),
             ("a cell", self.has_cell()),
             ("operator keys", !self.operator_keys.is_empty()),
-            ("services, HTTP or DNS", self.has_services()),
+            ("services or DNS", self.needs_services()),
             ("keys", has(keys::KV) || has(keys::HTTP_KV)),
             ("keep_prefixes", self.keep_prefixes.is_some()),
             ("topic_memory", self.topic_memory.is_some()),

@@ -461,7 +461,7 @@ async fn start_node(
     builder = settings
         .with_cell(builder)
         .cell_voters(&settings.order.0)
-        .services(settings.has_services());
+        .services(settings.has_services() && !safeguards.is_plain);
     builder = builder.configure(move |config| {
         config.broadcast_timeout = broadcast_timeout;
         thane::failures::enable(config);

@@ -609,6 +609,7 @@ impl<'a> Supervisor<'a> {
         match self.running.agent.registry() {
             Ok(registry) => serving::register(registry, new.definitions.clone()).await,
             Err(_off) if !new.has_services() => Ok(()),
+            Err(_off) if self.running.agent.safeguards.is_plain && !new.needs_services() => Ok(()),
             Err(_off) => Err(anyhow!(
                 "the configuration files now define services; restart this agent to enable services"
             )),

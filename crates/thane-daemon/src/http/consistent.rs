@@ -64,7 +64,9 @@ pub(super) fn routes(api: &mut Routes) {
     )
     .class(Class::Voters)
     .rpc("replace-keys")
-    .details("Either all keys change, or none does. The request also works on the store.")
+    .details(
+        "Either all keys change, or none does. With `local`, the request also works on the store.",
+    )
     .takes(input::<ReplaceDocument>())
     .required_body()
     .no_content()

@@ -84,7 +84,7 @@ pub(super) fn routes(api: &mut Routes) {
     .query(
         "portable",
         boolean(),
-        "Return cursors that resume at exactly the same position on other agents.",
+        "Defaults to true. With false, cursors are shorter, but exact only on this agent.",
     )
     .plain_query(
         "count",
@@ -298,7 +298,7 @@ async fn read(
     Path(topic): Path<String>,
     request: Request,
 ) -> Reply {
-    let is_portable = request.flag("portable")?;
+    let is_portable = request.optional("portable").is_none() || request.flag("portable")?;
     let part = |from: &str| ReadTopic {
         topic: topic.clone(),
         from: from.to_owned(),

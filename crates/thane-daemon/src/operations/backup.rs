@@ -3,6 +3,7 @@
 //! A backup spans several kinds of data (views), so these operations are methods of [`Caller`].
 //! Each method runs the access and availability checks once per view.
 
+mod catalog;
 mod closed_tokens;
 mod operator;
 mod restore;
@@ -22,6 +23,7 @@ use thane::{Error, ErrorKind, Node};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::catalog::report_catalog_records;
 pub(crate) use self::restore::{Restore, Upload};
 pub(crate) use self::save::Download;
 use super::{Caller, Consistency, Context, Operation, View};

@@ -37,6 +37,11 @@ impl Operation for ReplaceKeys {
                 .map_or(Ok(()), |value| space.admit(key, value, *flags))?;
         }
         match space {
+            KeySpace::Store if !self.is_local => Err(Error::invalid(
+                "the store cannot compare and set across members, so two of them could both \
+                 succeed; use the consistent keys, or compare only with this agent's copy by adding \
+                 \"local\": true (Local in the RPC)",
+            )),
             KeySpace::Store => {
                 cx.give_up_place();
                 cx.backend

@@ -36,6 +36,7 @@ thane_term::flags! {
     OVERWRITE: bool = "overwrite",
     FORGET: bool = "forget",
     ALLOW_OPEN_AGENTS: bool = "allow-open-agents",
+    ALLOW_ALL_CELLS: bool = "allow-all-cells",
     VERBOSE: bool = "verbose",
 }
 
@@ -75,6 +76,11 @@ pub(super) fn flags() -> FlagSet {
         .flag(
             ALLOW_OPEN_AGENTS,
             "Copy from a Consul with ACLs even if some agents do not enforce ACLs.",
+        )
+        .flag(
+            ALLOW_ALL_CELLS,
+            "Copy policies and tokens that Consul limits to some datacenters, although they then \
+             apply in every cell.",
         )
         .flag(VERBOSE, "List every item that is written or kept.")
         .example("thane migrate consul-data -from=127.0.0.1:8500 -dry-run")
@@ -191,6 +197,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let acl = (has(Part::Acl) && consul.has_acls())
         .then(|| ConsulAcl::fetch(&mut consul))
         .transpose()?;
+    if let Some(acl) = acl.as_ref().filter(|_| !parsed[ALLOW_ALL_CELLS]) {
+        protection::check_scope(&mut copier.client, &acl.limited())?;
+    }
 
     progress.note("Reading the record of earlier runs");
     copier.open_ledger(&consul.identity()?, parsed[FORGET])?;

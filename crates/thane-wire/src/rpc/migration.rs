@@ -9,6 +9,8 @@ pub struct ReplaceKeys {
     pub space: String,
     /// The changes, which are applied atomically.
     pub keys: Vec<ReplacedKey>,
+    /// Accepts that the store compares versions only with the agent's own copy.
+    pub is_local: bool,
 }
 
 /// A conditional change to one key.
@@ -53,7 +55,7 @@ pub struct MigratedEntry {
 }
 
 wire! {
-    map ReplaceKeys { keys: "Keys", space: "Space" }
+    map ReplaceKeys { keys: "Keys", is_local: "Local" if set, space: "Space" }
     map ReplacedKey { expects: "Expects", flags: "Flags", key: "Key", value: "Value" if set }
     map ReadMigrated { after: "After", section: "Section" }
     map WriteMigrated { entries: "Entries", section: "Section" }

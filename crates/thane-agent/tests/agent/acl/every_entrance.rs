@@ -146,7 +146,9 @@ impl<'a> Fixture<'a> {
         let body = match command.name() {
             "kv-write" | "shared-write" | "consistent-write" => edits,
             "consistent-import" => json!({ "Keys": [{ "Key": SECRET }] }),
-            "replace-keys" => json!({ "Space": "store", "Keys": [{ "Key": SECRET }] }),
+            "replace-keys" => {
+                json!({ "Space": "store", "Local": true, "Keys": [{ "Key": SECRET }] })
+            }
             "change-session" => json!({ "Change": "renew", "ID": self.session }),
             "renew-session" => json!({ "ID": self.session }),
             "register-services" => {
@@ -191,7 +193,7 @@ impl<'a> Fixture<'a> {
                 r#" [{"key": "a", "action": "delete"}]"#.to_owned()
             }
             (_, "/v1/thane/replace-keys") => {
-                r#" {"space": "store", "keys": [{"key": "a", "delete": true, "cas": "0"}]}"#
+                r#" {"space": "store", "local": true, "keys": [{"key": "a", "delete": true, "cas": "0"}]}"#
                     .to_owned()
             }
             (_, "/v1/thane/operator/records") => r#" {"records": []}"#.to_owned(),

@@ -136,8 +136,6 @@ fn an_agent_that_reaches_no_seed_serves_its_catalog_only_if_it_has_caught_up_bef
     let bind = format!("-bind={}", gossip_address(163));
     let seed = Agent::with_http(163, &["-node=seed", &bind]);
     assert!(crate::support::commands::try_command(&alone, &["ready", "-wait=1m"]).0);
-    // The agent records that it has caught up in the background, and no command shows that.
-    std::thread::sleep(std::time::Duration::from_secs(5));
     drop(seed);
     alone.signal("TERM");
     alone.wait();

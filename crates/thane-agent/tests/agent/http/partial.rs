@@ -156,3 +156,19 @@ fn sessions_end_with_the_checks_of_an_agent_that_holds_no_keys() {
     wait_until("the agent stops following the voter", is_idle);
     has_ended(&create_session(&a, &bound));
 }
+
+#[test]
+fn a_session_cannot_depend_on_a_check_that_no_agent_would_watch() {
+    let folders = Folders::new();
+    let a = Agent::consul_voter(114, &folders);
+    let join = format!("-join={}:7946", crate::loopback::own_host(114));
+    let b = Agent::with_http(115, &["-node=b", &join]);
+    let check = json!({"Name": "db", "TTL": "10m", "Status": "passing"});
+    b.consul("PUT", "agent/check/register", &check.to_string());
+
+    let session = json!({"Node": "b", "Checks": ["db"]}).to_string();
+    let refused = a.ask_with("PUT", "/v1/session/create", "", &session);
+    assert!(refused.body.contains("does not watch"), "{refused:?}");
+    assert_eq!(a.consul("GET", "session/list", "").json(), json!([]));
+    create_session(&a, &json!({"Node": "b"}));
+}

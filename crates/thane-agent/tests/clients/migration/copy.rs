@@ -590,3 +590,20 @@ fn an_export_is_imported_into_the_keys_that_consul_clients_use() {
         assert!(api.keys() == server.api.keys());
     }
 }
+
+#[test]
+fn a_policy_for_one_datacenter_is_not_copied_into_a_fleet_unasked() {
+    let folder = Folder::new("scoped");
+    let Some(server) = Server::with_acls(229, &folder) else {
+        return;
+    };
+    let rules = r#"key_prefix "app/" { policy = "write" }"#;
+    let policy = json!({ "Name": "local-app", "Rules": rules, "Datacenters": ["dc1"] });
+    server.api.put("acl/policy", &policy);
+    let agent = Enforcing::start_with(230, &folder, &["-cell=dc1"]).agent;
+    let key = format!("-operator-key={}/operator.key", folder.path().display());
+    let refusal = ["Nothing was copied", "local-app", "-allow-all-cells"];
+    expect(&server.migrate(&agent, &[&key]), 1, &refusal);
+    let copied = server.migrate(&agent, &[&key, "-allow-all-cells"]);
+    expect(&copied, 0, &["policies 1 0", "Verified"]);
+}

@@ -26,7 +26,9 @@ impl Operation for CheckReady {
         let node = cx.node();
         let safeguards = cx.agent().safeguards;
         Box::pin(safeguards.ensure_upgrade_is_complete(node)).await?;
+        let others = [node.topics_freshness(), node.system().freshness()];
         Ok(!node.is_stopping()
+            && !others.contains(&Freshness::Loading)
             && node.ensure_admitted().is_ok()
             && Replicas::read(node)
                 .await

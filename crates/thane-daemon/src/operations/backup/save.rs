@@ -12,8 +12,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::operator::{self, OpenOperatorRecords, OpenRoster};
 use super::{
-    OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background,
-    shared, store, topics,
+    OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, catalog, has_voters,
+    in_background, shared, store, topics,
 };
 use crate::operations::export::ReadAtOneMoment;
 use crate::operations::store::InspectStore;
@@ -87,6 +87,10 @@ impl Caller {
             return Err(Error::unavailable(format!(
                 "this agent is cut off from other members, so its data may be incomplete; {advice}"
             )));
+        }
+        if consistency == Consistency::Linearizable && system.is_none() {
+            self.agent().safeguards.ensure_replicates()?;
+            catalog::ensure_nothing_is_omitted(&own).await?;
         }
         if let Some(kv) = &kv {
             store::wait_for_restore(kv).await?;

@@ -189,13 +189,13 @@ async fn create(
     let id = kv.open_session(session.clone()).await.map_err(not_opened)?;
     // Verify again: a check may have failed before the session existed, when the watcher had no
     // session to invalidate.
-    if let Err(error) = verify() {
+    let watched = tell_member(api.node(), &session).await;
+    if let Err(error) = watched.and_then(|()| verify()) {
         // A failure here is harmless: no client knows the session's ID, so the session never holds
         // a lock.
         _ = kv.end_session(id).await;
         return Err(error);
     }
-    tell_member(api.node(), &session);
     blocking::json(&json!({ "ID": id.to_string() }))
 }
 

@@ -222,6 +222,13 @@ fn fetch_missing<'a, T: DeserializeOwned>(
     Ok(all_exist)
 }
 
+impl ConsulAcl {
+    /// The names of the policies and tokens to copy that Consul limits to some datacenters.
+    pub(super) fn limited(&self) -> Vec<String> {
+        Translation::new(self).limited()
+    }
+}
+
 /// The operator records of the cluster.
 pub(super) struct AclTarget<'a> {
     parsed: &'a Parsed,

@@ -162,6 +162,7 @@ impl KeyTarget {
             expects: change.present.map_or(0, |key| key.version),
         };
         let request = ReplaceKeys {
+            is_local: true,
             space: self.0.name().to_owned(),
             keys: batch.iter().map(key).collect(),
         };

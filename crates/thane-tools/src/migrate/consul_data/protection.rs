@@ -1,11 +1,12 @@
-//! The check that the copy does not expose data that Consul's ACLs protect.
+//! The checks that the copy does not expose data that Consul's ACLs protect.
 
-use thane_api::client::Client;
+use thane::ErrorKind;
+use thane_api::client::{Client, RpcError};
 use thane_api::doctor::WireForm;
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_cli::connection::OrFailed as _;
 use thane_term::output::Failure;
-use thane_wire::rpc::Diagnose;
+use thane_wire::rpc::{Diagnose, ListCells};
 
 use super::report::note_about;
 
@@ -26,6 +27,24 @@ pub(super) fn check(client: &mut Client, allows_open: bool) -> Result<Option<Str
         )),
         note => Ok(note),
     }
+}
+
+/// Fails if the agent is in a fleet, where these `limited` policies and tokens would apply in all cells.
+pub(super) fn check_scope(client: &mut Client, limited: &[String]) -> Result<(), Failure> {
+    let text = "Consul limits these policies and tokens to some datacenters, but they would apply \
+                in every cell";
+    let Some(note) = note_about(text, limited) else {
+        return Ok(());
+    };
+    match client.call(&ListCells::default()) {
+        Err(RpcError::Agent(error)) if error.kind() == ErrorKind::Disabled => return Ok(()),
+        cells => cells.or_failed("listing the cells")?,
+    };
+    Err(Failure::with_hint(
+        format!("Nothing was copied. {note}"),
+        "Delete them in Consul, or leave out the policies and tokens with -only. To copy them \
+         anyway, pass -allow-all-cells.",
+    ))
 }
 
 fn open_agents(diagnosis: Diagnosis) -> Vec<String> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane::Node;
-use thane::calls::BOUND_SESSION_SERVICE;
+use thane::calls::{BOUND_SESSION_SERVICE, CallError};
 use thane::consistent::{ConsistentError, ConsistentKv, Part, Session, SessionId, Usage, Why};
 use thane::task::boxed;
 use thane_services::FailureMark;
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::MEMBER_CHECK;
-use crate::{Api, Parts};
+use crate::{Api, ApiError, Parts};
 
 /// The time between two scans of a full replica, and before a failed scan is repeated.
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,18 +50,21 @@ pub(super) fn failed_check<'a>(
 }
 
 /// Tells a new session's member to scan, because one of the session's checks may already be critical.
-pub(super) fn tell_member(node: &Node, session: &Session) {
-    if session.member == node.name() || session.checks.iter().all(|check| check == MEMBER_CHECK) {
-        return;
+/// Fails if that member would never end the session.
+pub(super) async fn tell_member(node: &Node, session: &Session) -> Result<(), ApiError> {
+    let member = &session.member;
+    if member == node.name() || session.checks.iter().all(|check| check == MEMBER_CHECK) {
+        return Ok(());
     }
-    let node = node.clone();
-    let member = session.member.clone();
-    tokio::spawn(boxed(async move {
-        // An earlier release has a full replica, and any other scans again later.
-        _ = node
-            .call(&member, BOUND_SESSION_SERVICE, Bytes::new(), TELL_TIMEOUT)
-            .await;
-    }));
+    let call = node.call(member, BOUND_SESSION_SERVICE, Bytes::new(), TELL_TIMEOUT);
+    match call.await {
+        Err(CallError::NoService(_)) => Err(ApiError::internal(format!(
+            "The agent '{member}' does not watch the checks of sessions; give it an HTTP address \
+             and kv = \"consistent\", or bind the session only to {MEMBER_CHECK}"
+        ))),
+        // A member that has missed the call scans again later.
+        _ => Ok(()),
+    }
 }
 
 /// Runs until the API is dropped.

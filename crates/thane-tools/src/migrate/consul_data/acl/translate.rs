@@ -152,6 +152,16 @@ impl<'a> Translation<'a> {
         (self.policies, tokens)
     }
 
+    /// See [`ConsulAcl::limited`].
+    pub(super) fn limited(mut self) -> Vec<String> {
+        for token in &self.acl.tokens {
+            if self.policies_of(token).is_ok() && token.local {
+                self.limited.insert(token_name(token));
+            }
+        }
+        Vec::from_iter(self.limited)
+    }
+
     /// Returns the rules of all policies of a token.
     pub(super) fn merged_rules(&mut self, token: &ConsulToken) -> anyhow::Result<Rules> {
         let names = self.policies_of(token)?;
