@@ -38,6 +38,7 @@ mod kv;
 mod lease;
 mod lock;
 mod open;
+mod pages;
 mod partial;
 mod permissions;
 mod queue;

@@ -9,8 +9,9 @@ use thane_core::consistent::Part;
 
 /// Maximum number of deletions that are remembered individually.
 const KEYS_MAX: usize = 4096;
-/// Maximum number of top-level directories with a separate record of older deletions.
-const DIRECTORIES_MAX: usize = 256;
+/// Maximum number of prefixes with a separate record of other deletions. Half of them stay when the
+/// limit is reached, which is more than the transactions between two polls can delete.
+const PREFIXES_MAX: usize = 1024;
 
 /// The revisions of deletions. Forgetting a deletion can only raise the revision reported for some
 /// keys, which at worst wakes a watcher needlessly.
@@ -18,16 +19,19 @@ const DIRECTORIES_MAX: usize = 256;
 pub(super) struct Deletions {
     keys: BTreeMap<Arc<str>, u64>,
     oldest_first: VecDeque<(Arc<str>, u64)>,
-    /// The last forgotten deletion in each top-level directory. Without this, busy locks would wake
-    /// every watcher.
-    directories: BTreeMap<Box<str>, u64>,
-    /// The last forgotten deletion anywhere else.
-    elsewhere: u64,
+    /// The last deletion of unknown keys under each prefix: a deleted tree, or the directory of a key
+    /// that is no longer in `keys`. Without this, busy locks would wake every watcher.
+    forgotten: BTreeMap<Box<str>, u64>,
 }
 
 /// Returns the key up to and including its first slash.
-fn directory(key: &str) -> Option<&str> {
-    key.find('/').map(|at| &key[..=at])
+fn top_directory(key: &str) -> &str {
+    key.find('/').map_or("", |at| &key[..=at])
+}
+
+/// Returns the key up to and including its last slash.
+fn directory(key: &str) -> &str {
+    key.rfind('/').map_or("", |at| &key[..=at])
 }
 
 impl Deletions {
@@ -35,7 +39,7 @@ impl Deletions {
     /// revision.
     pub(super) fn unknown_until(revision: u64) -> Self {
         Self {
-            elsewhere: revision,
+            forgotten: [("".into(), revision)].into(),
             ..Self::default()
         }
     }
@@ -54,7 +58,7 @@ impl Deletions {
             return;
         }
         self.keys.remove(&key);
-        self.forget(&key, revision);
+        self.forget(directory(&key), revision);
     }
 
     /// Records the deletion of all keys with a prefix.
@@ -64,20 +68,60 @@ impl Deletions {
     }
 
     fn forget(&mut self, prefix: &str, revision: u64) {
-        let has_room = self.directories.len() < DIRECTORIES_MAX;
-        match directory(prefix).map(|name| (name, self.directories.get_mut(name))) {
-            Some((_, Some(last))) => *last = revision.max(*last),
-            Some((name, None)) if has_room => _ = self.directories.insert(name.into(), revision),
-            _ => self.elsewhere = revision.max(self.elsewhere),
+        self.raise(prefix, revision);
+        if self.forgotten.len() > PREFIXES_MAX {
+            self.widen_older_half(top_directory);
+            if self.forgotten.len() > PREFIXES_MAX * 3 / 4 {
+                self.widen_older_half(|_| "");
+            }
         }
+    }
+
+    fn raise(&mut self, prefix: &str, revision: u64) {
+        match self.forgotten.get_mut(prefix) {
+            Some(last) => *last = revision.max(*last),
+            None => _ = self.forgotten.insert(prefix.into(), revision),
+        }
+    }
+
+    /// Moves the older records to shorter prefixes. Replicas that keep up have passed their revisions.
+    fn widen_older_half(&mut self, widen: fn(&str) -> &str) {
+        let mut records = Vec::from_iter(std::mem::take(&mut self.forgotten));
+        records.sort_by_key(|(_, revision)| *revision);
+        let (older, newer) = records.split_at(records.len() / 2);
+        for (prefix, revision) in older {
+            self.raise(widen(prefix), *revision);
+        }
+        for (prefix, revision) in newer {
+            self.raise(prefix, *revision);
+        }
+    }
+
+    /// Returns the last forgotten deletion under any prefix of this text.
+    fn forgotten_above(&self, text: &str) -> u64 {
+        let mut last = 0;
+        let mut end = Bound::Included(text);
+        while let Some((prefix, revision)) = self
+            .forgotten
+            .range::<str, _>((Bound::Unbounded, end))
+            .next_back()
+        {
+            if text.starts_with(&**prefix) {
+                last = last.max(*revision);
+                end = Bound::Excluded(prefix);
+            } else {
+                // No record lies between this one and the text, so none can share more with it.
+                let shared = prefix.bytes().zip(text.bytes()).take_while(|(a, b)| a == b);
+                end = Bound::Included(&text[..text.floor_char_boundary(shared.count())]);
+            }
+        }
+        last
     }
 
     /// Returns a revision at or after the last deletion of this key.
     pub(super) fn of_key(&self, key: &str) -> u64 {
-        self.keys.get(key).copied().unwrap_or_else(|| {
-            let forgotten = directory(key).and_then(|name| self.directories.get(name));
-            self.elsewhere.max(forgotten.copied().unwrap_or_default())
-        })
+        let remembered = self.keys.get(key).copied();
+        remembered.unwrap_or_else(|| self.forgotten_above(key))
     }
 
     /// Returns a revision at or after the last deletion of a key with this prefix.
@@ -96,11 +140,10 @@ impl Deletions {
 
     /// Returns a revision after which every deletion of a key with this prefix is remembered.
     pub(super) fn forgotten_under(&self, prefix: &str) -> u64 {
-        let start = directory(prefix).unwrap_or(prefix);
-        let directories = self.directories.range::<str, _>(starting_at(start));
-        let directories = directories.take_while(|(name, _)| name.starts_with(start));
-        let revisions = directories.map(|(_, revision)| *revision);
-        revisions.fold(self.elsewhere, u64::max)
+        let following = self.forgotten.range::<str, _>(starting_at(prefix));
+        let inner = following.take_while(|(inner, _)| inner.starts_with(prefix));
+        let revisions = inner.map(|(_, revision)| *revision);
+        revisions.fold(self.forgotten_above(prefix), u64::max)
     }
 
     /// Returns the keys of a part that may have been deleted after a revision, in order. For a
@@ -128,7 +171,47 @@ const fn starting_at(start: &str) -> (Bound<&str>, Bound<&str>) {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn a_deleted_tree_affects_exactly_the_prefixes_that_overlap_it(
+            trees in prop::collection::vec("[aäö/]{0,4}", 0..12),
+            prefix in "[aäö/]{0,4}",
+        ) {
+            let mut deletions = Deletions::default();
+            let (mut of_key, mut of_prefix) = (0, 0);
+            for (tree, revision) in trees.iter().zip(1..) {
+                deletions.record_tree(tree, revision);
+                if prefix.starts_with(tree) {
+                    (of_key, of_prefix) = (revision, revision);
+                } else if tree.starts_with(&prefix) {
+                    of_prefix = revision;
+                }
+            }
+            prop_assert_eq!(deletions.of_key(&prefix), of_key);
+            prop_assert_eq!(deletions.forgotten_under(&prefix), of_prefix);
+        }
+    }
+
+    #[test]
+    fn only_old_deletions_spread_to_their_neighbors_and_no_revision_falls() {
+        let trees: [fn(u64) -> String; 2] = [|it| format!("app/{it}/"), |it| format!("{it}/")];
+        for tree in trees {
+            let mut deletions = Deletions::default();
+            let mut neighbor = 0;
+            for revision in 1..5 * PREFIXES_MAX as u64 {
+                deletions.record_tree(&tree(revision), revision);
+                let before = std::mem::replace(&mut neighbor, deletions.of_prefix("app/prices/"));
+                let recent = revision.saturating_sub(PREFIXES_MAX as u64 / 3);
+                assert!((before..=recent).contains(&neighbor), "{revision}");
+                assert!(deletions.of_prefix(&tree(revision / 2 + 1)) > revision / 2);
+                assert!(deletions.forgotten.len() <= PREFIXES_MAX);
+            }
+        }
+    }
 
     #[test]
     fn no_deletion_is_reported_too_early_and_other_directories_are_unaffected() {

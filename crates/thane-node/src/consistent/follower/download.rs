@@ -6,14 +6,15 @@ use std::time::Duration;
 use thane_core::consistent::{ConsistentStore, SnapshotDecoder, limits};
 
 use crate::Error;
+use crate::consistent::pages;
 use crate::topics::authority::{Assurance, Question};
 
 /// Maximum size of a snapshot. A full store is smaller.
 const SNAPSHOT_BYTES_MAX: u64 = 2 * limits::CAPACITY_MAX as u64;
 /// The time that one part should take. A voter drops a snapshot that has not been requested for 30 s.
 const PART_TIME: Duration = Duration::from_secs(4);
-/// The bounds of a requested part. The voter's own limit is the upper one.
-const PART_BYTES: [f64; 2] = [8192.0, 524_288.0];
+/// The size of a part unless the member asks for less.
+const PART_BYTES_MAX: u64 = 512 << 10;
 
 #[derive(Debug)]
 pub(super) struct Download {
@@ -69,9 +70,8 @@ impl Download {
         download.decoder.push(part);
         download.received += part.len() as u64;
         if download.received < size {
-            let [least, most] = PART_BYTES;
-            let fitting = part.len() as f64 * PART_TIME.div_duration_f64(took);
-            download.part_bytes = (fitting < most).then(|| fitting.max(least) as u32);
+            let fitting = pages::next_size(part.len() as u64, took, PART_TIME);
+            download.part_bytes = (fitting < PART_BYTES_MAX).then_some(fitting as u32);
             return Ok(Progress::Partial(download));
         }
         let store = download

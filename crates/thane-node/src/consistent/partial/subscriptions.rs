@@ -13,17 +13,19 @@ use super::cut::{self, PAGE_BYTES_MAX};
 use super::draft::Draft;
 use super::messages::{Cut, Excerpt, OutcomePage};
 use super::sessions;
-use crate::consistent::{REPLICA_TIMEOUT, Replica};
+use crate::consistent::{REPLICA_TIMEOUT, Replica, pages};
 use crate::topics::authority::wanted::{
     Ask, OUTCOMES_MAX, PARTS_MAX, SEGMENTS_MAX, Segment, Wanted,
 };
 
 /// Maximum total length of the keys and prefixes in a request, which must fit into a call.
 const TEXT_BYTES_MAX: usize = 512 << 10;
-/// The size of the first pages, which a line of 64 kbit/s carries before a poll times out.
-const PAGE_BYTES_MIN: u64 = 8 << 10;
-/// Pages grow while they take less than half of this time, and shrink if they take longer.
-const PAGE_TIME: Duration = Duration::from_secs(1);
+/// The time that a page should take. Reads and writes wait for the page in flight, but on a satellite
+/// link, pages grow only if this exceeds the three round trips that TCP needs to open its window.
+const PAGE_TIME: Duration = Duration::from_millis(2500);
+/// How long an unused part may keep the others from becoming current. It allows for a full page, and
+/// ends before the replica is stale.
+const HOLD_UP_MAX: Duration = Duration::from_secs(3);
 /// An unused prefix is large above this size.
 const LARGE_BYTES: usize = 1 << 20;
 /// How long an unused part stays if it is large or still loading. That is long enough for a client's
@@ -151,6 +153,10 @@ pub(in crate::consistent) struct Subscriptions {
     draft: Draft,
     /// Whether some loaded parts of the draft are behind the others.
     is_torn: bool,
+    /// When the draft was last whole.
+    whole_at: Option<Instant>,
+    /// The part in which the last response was cut.
+    cut_in: Option<Part>,
     /// The parts in the last request.
     asked: Vec<Part>,
     awaited: Vec<Awaited>,
@@ -169,9 +175,11 @@ impl Default for Subscriptions {
             evict_at: PARTS_MAX,
             draft: Draft::default(),
             is_torn: false,
+            whole_at: None,
+            cut_in: None,
             asked: Vec::new(),
             awaited: Vec::new(),
-            page_bytes: PAGE_BYTES_MIN,
+            page_bytes: pages::BYTES_MIN,
             progress: 0,
         }
     }
@@ -308,10 +316,13 @@ impl Subscriptions {
     }
 
     /// Evicts the parts that are no longer used. While the voters are unavailable, the parts that
-    /// clients have read stay, because they could not be loaded again.
+    /// clients have read stay, because they could not be loaded again. An unused part goes early if it
+    /// changes faster than the line carries.
     pub(in crate::consistent) fn evict(&mut self, now: Instant, is_current: bool) {
         // The prefixes stand in for the parts inside them until everything has loaded.
         let keeps_prefixes = self.overflow.is_some() && self.loaded.of_prefix("").is_none();
+        let is_held_up = self.is_torn && self.whole_at.is_some_and(|at| now - at > HOLD_UP_MAX);
+        let obstacle = self.cut_in.as_ref().filter(|_| is_held_up);
         let mut evicted = Vec::new();
         let mut lingering = Vec::new();
         for (part, entry) in &mut self.entries {
@@ -331,17 +342,18 @@ impl Subscriptions {
                 time = time.min(LARGE_LINGER);
             }
             let outlasts_outage = entry.is_loaded && entry.linger == Linger::Long && !is_current;
-            if now >= entry.used + time && !outlasts_outage {
+            if now >= entry.used + time && !outlasts_outage || obstacle == Some(part) {
                 evicted.push(part.clone());
             } else {
-                lingering.push((entry.linger, entry.used, part));
+                lingering.push((entry.linger, entry.is_loaded, entry.used, part));
             }
         }
 
+        // Parts that have never loaded go first, so that failing lookups displace nothing.
         lingering.sort_unstable();
         for same in lingering.chunk_by(|one, next| one.0 == next.0) {
             let excess = same.len().saturating_sub(same[0].0.unused_max());
-            evicted.extend(same[..excess].iter().map(|(_, _, part)| (*part).clone()));
+            evicted.extend(same[..excess].iter().map(|(.., part)| (*part).clone()));
         }
         self.remove(&evicted);
         self.evict_at = PARTS_MAX.max(2 * self.entries.len());
@@ -439,15 +451,16 @@ impl Subscriptions {
 
     /// Adapts the size of pages to the time that a full one has taken.
     pub(in crate::consistent) fn time_page(&mut self, excerpt: &Excerpt, time: Duration) {
-        if time > PAGE_TIME {
+        if excerpt.cut.is_some() {
+            self.page_bytes =
+                pages::next_size(self.page_bytes, time, PAGE_TIME).min(PAGE_BYTES_MAX);
+        } else if time > PAGE_TIME {
             self.shrink_pages();
-        } else if excerpt.cut.is_some() && time < PAGE_TIME / 2 {
-            self.page_bytes = PAGE_BYTES_MAX.min(2 * self.page_bytes);
         }
     }
 
     pub(in crate::consistent) fn shrink_pages(&mut self) {
-        self.page_bytes = PAGE_BYTES_MIN.max(self.page_bytes / 2);
+        self.page_bytes = pages::BYTES_MIN.max(self.page_bytes / 2);
     }
 
     /// Applies the response to the last request. Updates the replica if all loaded parts are then at
@@ -526,6 +539,7 @@ impl Subscriptions {
         let is_loaded = |part| self.entries.get(part).is_some_and(|it| it.is_loaded);
         self.is_torn = incomplete.iter().any(is_loaded);
         let is_cut = !incomplete.is_empty();
+        self.cut_in = incomplete.first().cloned();
 
         let loaded = self.entries.values_mut().filter(|entry| entry.is_loaded);
         for entry in loaded {
@@ -571,6 +585,7 @@ impl Subscriptions {
     }
 
     fn publish(&mut self, replica: &Replica, now: Instant) {
+        self.whole_at = Some(now);
         let (store, update) = self.draft.copy(Arc::clone(&self.loaded));
         replica.publish(store, update, now);
         let arrived = self.awaited.extract_if(.., |it| it.last.is_some());

@@ -475,3 +475,52 @@ fn too_many_parts_are_replaced_by_everything_until_they_are_released() {
     }
     assert!(pairing.subscriptions.is_idle());
 }
+
+#[test]
+fn lookups_that_fail_during_an_outage_displace_no_loaded_key() {
+    let mut pairing = Pairing::new();
+    let setting = Part::Key("setting".into());
+    let hold = pairing.hold(&setting);
+    pairing.settle(1000);
+    drop(hold);
+    for number in 0..500 {
+        pairing.now += Duration::from_millis(10);
+        drop(pairing.hold(&Part::Key(format!("customers/{number}").into())));
+        pairing.subscriptions.evict(pairing.now, false);
+    }
+    assert!(pairing.subscriptions.covers(&setting));
+}
+
+#[test]
+fn an_unused_prefix_that_outruns_the_line_is_dropped() {
+    let mut pairing = Pairing::new();
+    let (jobs, price) = (Part::Prefix("jobs/".into()), Part::Key("price".into()));
+    let listing = pairing.hold(&jobs);
+    let _watch = pairing.hold(&price);
+    pairing.settle(1000);
+    drop(listing);
+    let is_current = |_| {
+        pairing.now += Duration::from_secs(1);
+        for number in 0..10 {
+            pairing.put(&format!("jobs/{number}"), 1000);
+        }
+        pairing.poll(1000)
+    };
+    assert_eq!((0..10).position(is_current), Some(3));
+    assert!(pairing.subscriptions.covers(&price) && !pairing.subscriptions.covers(&jobs));
+}
+
+#[test]
+fn the_deletion_of_a_neighboring_tree_reloads_nothing() {
+    let mut pairing = Pairing::new();
+    for number in 0..300 {
+        pairing.put(&format!("app/prices/{number}"), 1000);
+        pairing.put(&format!("app/tmp/{number}"), 1);
+    }
+    let _watch = pairing.hold(&Part::Prefix("app/prices/".into()));
+    pairing.settle(100_000);
+    pairing.received = 0;
+    pairing.transact(Step::DeleteTree("app/tmp/".into()));
+    pairing.settle(100_000);
+    assert!(pairing.received < 200, "{}", pairing.received);
+}

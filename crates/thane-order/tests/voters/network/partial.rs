@@ -219,3 +219,21 @@ async fn members_spread_over_the_voters_again_after_restarts() {
     let total: u64 = shares.iter().sum();
     assert!(shares.iter().all(|share| *share > total / 8), "{shares:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_prefix_loads_quickly_over_a_fast_line_with_a_long_delay() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    for number in 0..100 {
+        let key = format!("charts/{number}");
+        keys.put(&key, vec![1; 10_000]).await.unwrap();
+    }
+    let ship = member(&net, "ship").await;
+    let satellite = thane::testing::Line::kilobits(10_000).delay(Duration::from_millis(300));
+    net.set_line("ship", satellite);
+    sleep(30 * SECOND).await;
+    let parts = [Part::Prefix("charts/".into())];
+    let began = Instant::now();
+    ship.consistent_parts(&parts, Usage::Client).await.unwrap();
+    assert!(began.elapsed() < 15 * SECOND, "{:?}", began.elapsed());
+}
