@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::disk::{Content, Disk, FILE, File, OpenToken, Store as _, Write, space};
 use crate::disk_error::DiskError;
+use crate::distance::DISTANCE_MAX;
 use crate::last_contact::LastContact;
 use crate::member::{IncomingCall, Member, known_card};
 use crate::network::{VoterNetwork, service};
@@ -38,7 +39,9 @@ pub(crate) const SETUP: &str = "setup";
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How often voters look for each other before they bootstrap the groups.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
-const RPC_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout of a request to a member whose distance is not known yet. A new connection with TLS takes
+/// four round trips, and this allows for two retransmissions.
+const HELLO_TIMEOUT: Duration = DISTANCE_MAX.saturating_mul(6);
 /// Maximum number of other members whose settings are checked before a log is started.
 const ASKED_MAX: usize = 64;
 
@@ -426,7 +429,7 @@ async fn other_voters<M: Member>(network: &VoterNetwork<M>, setup: &Setup) -> Op
         let hello = setup.hello(false);
         calls.spawn(async move {
             let Ok(VoterResponse::Hello { setup, .. }) =
-                network.call(&name, ANY_DISK, &hello, RPC_TIMEOUT).await
+                network.call(&name, ANY_DISK, &hello, HELLO_TIMEOUT).await
             else {
                 return None;
             };
@@ -482,7 +485,7 @@ async fn bootstrap<M: Member>(
         let mut differing = None;
         let mut has_begun = false;
         for name in setup.voters.iter().filter(|voter| **voter != member.name()) {
-            match network.call(name, ANY_DISK, &hello, RPC_TIMEOUT).await {
+            match network.call(name, ANY_DISK, &hello, HELLO_TIMEOUT).await {
                 Ok(VoterResponse::Hello {
                     disk,
                     has_members,

@@ -89,9 +89,10 @@ impl<M: Member> RaftGroup<M> {
     /// immediately. The call uses the same connection as relayed requests, so it also keeps that
     /// connection open if the leader accepts no new ones.
     pub(super) async fn call_back(&self, leader: &str) -> VoterResponse {
+        let timeout = CALL_TIMEOUT + self.quorum_delay();
         let response = self
             .member
-            .call(leader, service(self.group), Bytes::new(), CALL_TIMEOUT)
+            .call(leader, service(self.group), Bytes::new(), timeout)
             .await;
         VoterResponse::yes_if(response.is_ok())
     }

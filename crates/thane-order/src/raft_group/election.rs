@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::client_write::CommitProgress;
+use super::leader_lease::Silence;
 use super::{
     DISK_TIMEOUT, ELECTION_TIMEOUT, Metrics, PRE_VOTE_SILENCE, REACHABLE_FOR, RPC_TIMEOUT,
     RaftGroup, TICK, stopped,
@@ -39,13 +40,14 @@ impl<M: Member> RaftGroup<M> {
         let mut rests_until = Instant::now();
         let mut logged = LoggedState::default();
         let mut progress = CommitProgress::default();
+        let quiet = Silence(&self.shared.is_quiet);
         loop {
             ticks.tick().await;
             _ = handover.try_join_next();
             let metrics = self.metrics();
             let leads = self.leads(&metrics);
             self.shared.leads.store(leads, Ordering::Relaxed);
-            self.review_lease(&metrics);
+            quiet.set(self.must_be_quiet(&metrics));
             self.log_changes(&metrics, leads, &mut logged);
             if leads {
                 self.detect_stall(&metrics, &mut progress);

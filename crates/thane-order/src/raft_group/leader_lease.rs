@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use thane::sync::lock;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Metrics, RaftGroup};
@@ -24,6 +25,23 @@ const QUORUM_ROUND_TRIPS: u32 = 3;
 fn is_quiet(age: Duration, lease: Duration) -> bool {
     age.checked_sub(lease)
         .is_some_and(|lapsed| (lapsed.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2))
+}
+
+/// Turns a leader's silence on and off. Dropping it ends the silence, because the requests that wait
+/// for that would keep a stopped group's disk open.
+pub(super) struct Silence<'a>(pub(super) &'a watch::Sender<bool>);
+
+impl Silence<'_> {
+    pub(super) fn set(&self, is_quiet: bool) {
+        self.0
+            .send_if_modified(|was_quiet| std::mem::replace(was_quiet, is_quiet) != is_quiet);
+    }
+}
+
+impl Drop for Silence<'_> {
+    fn drop(&mut self) {
+        self.set(false);
+    }
 }
 
 impl<M: Member> RaftGroup<M> {
@@ -60,11 +78,8 @@ impl<M: Member> RaftGroup<M> {
         metrics.vote.committed && silence.min(self.since.elapsed()) < LEASE
     }
 
-    /// Silences a leader whose lease has lapsed, or ends its silence.
-    pub(super) fn review_lease(&self, metrics: &Metrics) {
-        let is_due = metrics.state.is_leader() && is_quiet(self.lease_age(metrics), self.lease());
-        let quiet = &self.shared.is_quiet;
-        quiet.send_if_modified(|was_quiet| std::mem::replace(was_quiet, is_due) != is_due);
+    pub(super) fn must_be_quiet(&self, metrics: &Metrics) -> bool {
+        metrics.state.is_leader() && is_quiet(self.lease_age(metrics), self.lease())
     }
 }
 

@@ -548,9 +548,10 @@ impl<M: Member> RaftGroup<M> {
     /// earlier. That disk joins as a learner, and then takes over the lost disk's vote.
     async fn replace_lost_disk(&self, old: DiskId, name: &str) -> Result<(), Error> {
         let hello = self.setup.hello(true);
+        let timeout = RPC_TIMEOUT + self.quorum_delay();
         let Ok(VoterResponse::Hello {
             disk, has_members, ..
-        }) = self.network.call(name, ANY_DISK, &hello, RPC_TIMEOUT).await
+        }) = self.network.call(name, ANY_DISK, &hello, timeout).await
         else {
             return Ok(());
         };

@@ -52,14 +52,17 @@ impl<M: Member> RaftGroup<M> {
         let service = crate::network::service(self.group);
         let began = Instant::now();
         let response = self.member.call(&name, service, hello, PROBED_FOR).await;
-        let response = response.ok().and_then(|it| VoterResponse::decode(&it).ok());
-        if let Some(VoterResponse::Hello { .. }) = response {
-            let contact = &self.network.last_contact;
-            contact.with_distances(|it| it.record(id, began.elapsed()));
-            // A leader counts only the voters that respond to its heartbeats.
-            if !self.with_metrics(|metrics| self.leads(metrics)) {
-                contact.answered(id);
-            }
+        let Ok(response) = response else {
+            return id;
+        };
+        // The refusal of a voter that has lost its disk shows its distance too.
+        let contact = &self.network.last_contact;
+        contact.with_distances(|it| it.record(id, began.elapsed()));
+        // A leader counts only the voters that respond to its heartbeats.
+        if let Ok(VoterResponse::Hello { .. }) = VoterResponse::decode(&response)
+            && !self.with_metrics(|metrics| self.leads(metrics))
+        {
+            contact.answered(id);
         }
         id
     }

@@ -42,6 +42,7 @@ impl<M: Member> RaftGroup<M> {
                 "{name} does not respond, or is still recovering its log"
             )));
         }
+        let delay = self.quorum_delay();
         if self.shared.replica.revision() > 0 {
             // Without a confirmation, a successor that has just restarted would pause writes to
             // wait for reports.
@@ -52,11 +53,10 @@ impl<M: Member> RaftGroup<M> {
             let confirm = hints.after(&Question::Ends(vec![KEYS_TOPIC]));
             _ = self
                 .member
-                .call(name, service(self.group), confirm, RPC_TIMEOUT)
+                .call(name, service(self.group), confirm, RPC_TIMEOUT + delay)
                 .await;
         }
         *lock(&self.successor) = Some(successor);
-        let delay = self.quorum_delay();
         wait_until(RPC_TIMEOUT + delay, || {
             self.has_replicated_everything(successor)
         })

@@ -159,7 +159,13 @@ impl Topic {
     /// [`CommandError::Layer`] if the authority is unavailable, the topic does not exist, or this
     /// member does not receive the messages within 10 s.
     pub async fn catch_up(&self) -> Result<(), CommandError> {
-        let (_, card, mut routes) = self.node.routes(vec![self.name.to_string()]).await?;
+        let names = vec![self.name.to_string()];
+        let (_, mut card, mut routes) = self.node.routes(names.clone()).await?;
+        if let [Route::None(_)] = routes[..] {
+            let loaded = self.node.topics_loaded().await;
+            loaded.map_err(|error| self.node.layer_error(error))?;
+            (_, card, routes) = self.node.routes(names).await?;
+        }
         let (topic, shard) = match routes.pop() {
             Some(Route::Ordered { topic, shard, .. }) => (topic, shard),
             Some(Route::None(why)) => return Err(self.node.unknown_topic(why)),

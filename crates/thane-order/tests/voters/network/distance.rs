@@ -94,6 +94,25 @@ async fn voters_that_are_all_far_apart_form_a_cluster_and_survive_a_failure() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_far_voter_helps_to_form_a_cluster_and_returns_with_an_empty_disk() {
+    let net = Network::new(4);
+    move_away(&net, "c", 600);
+    let [a, _b, c] = start_all(&net).await;
+    sleep(60 * SECOND).await;
+    use_keys(&a.node).await;
+
+    c.node.abort().await;
+    drop(c);
+    let builder = Node::builder().name("c").test_network(&net).seeds(VOTERS);
+    let order = Order::voters(VOTERS).data_dir(net.data_dir("empty"));
+    let _c = order.start_node(builder.kv(true)).await.unwrap();
+    sleep(120 * SECOND).await;
+    net.partition(["b"], ["a", "c"]);
+    sleep(20 * SECOND).await;
+    use_keys(&a.node).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_far_leader_hands_over_once_unless_it_was_chosen() {
     let net = Network::new(5);
     let voters = start_all(&net).await;
