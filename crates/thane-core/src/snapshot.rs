@@ -427,7 +427,10 @@ impl SnapshotLog {
             Record::Alive(peer) => self.alive(&peer),
             Record::Failed(peer) => self.failed(&peer),
             Record::Lost(peer) => self.lost(&peer),
-            Record::Seen(event) => self.saw(event),
+            Record::Seen(event) => {
+                self.begin_ledger();
+                self.saw(event);
+            }
             Record::Gone(name) => self.gone(&name),
         }
     }
@@ -457,6 +460,15 @@ impl SnapshotLog {
     /// a ledger.
     pub fn ledger_text(&self) -> Option<String> {
         (!self.ledger.is_empty()).then(|| self.ledger.to_text())
+    }
+
+    /// Ledger entries are recorded later than their events. A file with events but no ledger would look
+    /// like one from Serf, where all earlier events count as history.
+    fn begin_ledger(&mut self) {
+        if self.ledger.is_empty() {
+            let newest = self.seen.newest().unwrap_or(0);
+            self.ledger.set_horizon(newest.max(self.marks.declined));
+        }
     }
 
     fn mark(&mut self, marks: Marks) {

@@ -104,6 +104,11 @@ impl Context {
         }
     }
 
+    /// Like [`Context::misses_seeds`], but also counts the seeds that the application joins by itself.
+    pub(crate) fn misses_any_seeds(&self) -> bool {
+        self.misses_seeds() || self.search.seeds == Attempt::Failed && !self.detector_has_peers()
+    }
+
     pub(crate) fn search_progress(&self) -> Progress {
         let Search { seeds, rejoin, .. } = &self.search;
         let fleet = &self.fleet;

@@ -94,6 +94,8 @@ pub enum Command {
     Restore {
         /// The rows that the previous run persisted.
         rows: Vec<(Bytes, Bytes)>,
+        /// Whether the other layers have restored any rows.
+        has_replicas: bool,
     },
     /// Reports operator records that the application has just submitted. That layer cannot tell
     /// them from those of the configuration, or of another cell.
@@ -139,7 +141,7 @@ struct LastStop {
 }
 
 wire! {
-    enum Command { 1 Restore { rows: Unbounded }, 2 Submitted { records }, 3 Begin, 4 Advance, 5 Resume }
+    enum Command { 1 Restore { rows: Unbounded, has_replicas }, 2 Submitted { records }, 3 Begin, 4 Advance, 5 Resume }
     struct Status { is_moving, writes, messages, records, is_last_member, is_forwarding_events, alone_for_ms }
     struct LastStop { unshared: Most<64> }
 }
@@ -245,16 +247,21 @@ impl Handover {
         }
         self.caught_up.write(&mut changes);
         self.event_rows.write(&mut cx.cx.saved_events, &mut changes);
-        let has_failed = !changes.is_empty() && cx.keep(changes.record()).is_err();
-        if has_failed {
-            self.note_failed_write();
-        }
-        if has_failed || is_writing {
+        if is_writing {
             save_after(cx, RETRY_DELAY);
+        }
+        if changes.is_empty() {
+            return;
+        }
+        match cx.keep(changes.record()) {
+            Ok(record) => cx.cx.saved_events.write_started(record),
+            Err(_) => self.retry_write(cx),
         }
     }
 
-    fn note_failed_write(&mut self) {
+    fn retry_write(&mut self, cx: &mut LayerContext<'_>) {
+        save_after(cx, RETRY_DELAY);
+        cx.cx.saved_events.write_failed();
         self.caught_up.write_failed();
         self.event_rows.write_failed();
     }
@@ -408,14 +415,14 @@ impl Layer for Handover {
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
         match wire::decode(&Bytes::copy_from_slice(command)).map_err(|error| error.to_string())? {
-            Command::Restore { rows } => {
+            Command::Restore { rows, has_replicas } => {
                 // A damaged row counts as a missing one, which assumes the least.
                 let row = rows.iter().find(|(key, _)| key == LAST_STOP_ROW);
                 if let Some((_, value)) = row {
                     let unshared = Vec::new();
                     self.last_stop = Some(wire::decode(value).unwrap_or(LastStop { unshared }));
                 }
-                self.caught_up = CaughtUp::restore(cx, &rows);
+                self.caught_up = CaughtUp::restore(cx, &rows, has_replicas);
                 EventRows::restore(&mut cx.cx.saved_events, &rows);
                 self.resume_custody(cx);
             }
@@ -449,12 +456,12 @@ impl Layer for Handover {
         }
     }
 
-    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _: u64, result: Result<(), String>) {
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
         if result.is_ok() {
             self.last_stop = None;
+            cx.cx.saved_events.write_succeeded(record);
         } else {
-            self.note_failed_write();
-            save_after(cx, RETRY_DELAY);
+            self.retry_write(cx);
         }
     }
 

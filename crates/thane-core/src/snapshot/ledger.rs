@@ -329,6 +329,7 @@ impl Ledger {
 
     pub(super) fn apply(&mut self, entry: LedgerEntry) {
         match entry.0 {
+            Fact::Horizon(ltime) if self.is_empty() => self.set_horizon(ltime),
             Fact::Horizon(ltime) => self.raise_horizon(ltime),
             Fact::Origin(origin, progress) => self.store(origin, progress),
             Fact::Name {
@@ -341,10 +342,15 @@ impl Ledger {
 
     pub(crate) fn raise_horizon(&mut self, ltime: u64) {
         if ltime > self.horizon {
-            self.horizon = ltime;
-            self.version += 1;
-            self.horizon_version = self.version;
+            self.set_horizon(ltime);
         }
+    }
+
+    /// Unlike [`Ledger::raise_horizon`], this makes an entry even for 0.
+    pub(super) fn set_horizon(&mut self, ltime: u64) {
+        self.horizon = ltime;
+        self.version += 1;
+        self.horizon_version = self.version;
     }
 
     fn store(&mut self, origin: Origin, mut progress: Progress) {

@@ -118,6 +118,7 @@ impl Startup {
         {
             send(ExtendedInput::LimitTopicMemory { bytes }.into())?;
         }
+        let mut has_replicas = false;
         for &layer in &self.layers {
             send(self.input(layer, Step::Begin))?;
             let mut from = Vec::new();
@@ -127,6 +128,7 @@ impl Startup {
                     break;
                 };
                 from = [&last[..], &[0]].concat();
+                has_replicas = true;
                 send(self.input(layer, Step::Restore(rows)))?;
             }
             if layer == topics::NUMBER {
@@ -143,7 +145,7 @@ impl Startup {
                 read_all(&mut read, handover::NUMBER).map_err(StartupError::Layer)?
         {
             let layer = handover::NUMBER;
-            let command = handover::Command::Restore { rows }.encode();
+            let command = handover::Command::Restore { rows, has_replicas }.encode();
             send(Input::Layer { layer, command })?;
         }
         if let Some((identity, mode)) = self.identity {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use thane_core::snapshot::{Record, SnapshotLog};
+use thane_core::snapshot::{Record, SeenEvent, SnapshotLog};
 use thane_core::{
     Capabilities, CommandError, Config, Event, ExtendedInput, Prune, Replay, Status, UserEvent,
 };
@@ -420,6 +420,14 @@ fn a_member_whose_peers_are_gone_for_good_accepts_any_number_of_events() {
         let awaited = if has_crashed { HELD_MAX } else { 0 };
         assert_eq!(net.nodes[0].node.user_events_being_sent(), awaited);
     }
+}
+
+#[test]
+fn a_crash_before_the_first_ledger_entry_does_not_turn_earlier_events_into_history() {
+    let mut log = SnapshotLog::default();
+    log.record(Record::Seen(SeenEvent::of(40, "deploy", b"")));
+    let found = SnapshotLog::replay(log.to_append(), false);
+    assert_eq!(found.log.ledger_text().unwrap(), "horizon 0\n");
 }
 
 #[test]

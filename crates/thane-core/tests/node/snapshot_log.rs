@@ -518,7 +518,7 @@ fn events_are_remembered_one_by_one() {
     let text = String::from_utf8(file.clone()).unwrap();
     let digest = seen(6, "c").digest;
     assert!(text.starts_with(&format!(
-        "# declined: 3\n# seen: 6 {digest:016x}\nevent-clock: 6\n# seen: 4 "
+        "# seen: v1 horizon 0\n# declined: 3\n# seen: 6 {digest:016x}\nevent-clock: 6\n# seen: 4 "
     )));
     assert_eq!(
         replay(&file, false).skipped_count,
@@ -640,8 +640,8 @@ fn a_truncated_file_never_redelivers_the_events_that_it_lists() {
         let told = file[..cut]
             .split_inclusive(|byte| *byte == b'\n')
             .filter(|line| line.ends_with(b"\n"));
-        for line in told.filter_map(|line| std::str::from_utf8(line).ok()?.strip_prefix("# seen: "))
-        {
+        let told = told.filter_map(|line| std::str::from_utf8(line).ok()?.strip_prefix("# seen: "));
+        for line in told.filter(|line| !line.starts_with("v1 ")) {
             let (ltime, digest) = line.trim_end().split_once(' ').unwrap();
             let event = SeenEvent {
                 ltime: ltime.parse().unwrap(),

@@ -18,6 +18,8 @@ pub(super) const TURN_MAX: Duration = Duration::from_secs(10);
 /// How often a stopping node checks whether its user events have been sent. It is the time between
 /// two packets of a backlog.
 const FINISH_CHECK: Duration = Duration::from_millis(20);
+/// How often the sender of an event checks whether it is on disk. A fast disk takes about this long.
+const SAVE_CHECK: Duration = Duration::from_millis(1);
 
 /// Whether receivers may merge a user event with other pending events of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +35,8 @@ impl Node {
     ///
     /// Members forget events quickly when many arrive. This method therefore waits while the
     /// cluster is sending more than members can absorb, and concurrent callers take turns. Once
-    /// sent, an event reaches every live member, unless this node crashes first.
+    /// sent, an event reaches every live member, unless this node crashes first. While a node with
+    /// storage is cut off, this method returns once the event is on disk.
     ///
     /// A node that has just started waits up to 10 s for its first attempt to reach its
     /// [seeds](crate::Builder::seeds). If that fails, it is the only member that it knows of. To
@@ -43,7 +46,8 @@ impl Node {
     ///
     /// # Errors
     /// If the event is too large, it could not be sent within 10 s ([`CommandError::NotYet`]), or
-    /// the node has stopped. Nothing is sent in these cases.
+    /// the node has stopped. Nothing is sent in these cases. If the node is cut off and its disk fails,
+    /// the error is in doubt: the event is held in memory only.
     pub async fn user_event(
         &self,
         name: &str,
@@ -79,9 +83,30 @@ impl Node {
                 other => Err(other.unexpected()),
             })
         };
-        self.in_turn(&self.inner.user_event_turn, send)
-            .await
-            .unwrap_or(Err(CommandError::Stopped))
+        let sent = self.in_turn(&self.inner.user_event_turn, send).await;
+        let ltime = sent.ok_or(CommandError::Stopped)??;
+        if self.wait_until_saved(ltime).await.is_none() {
+            return Err(CommandError::Typed(thane_wire::Error::in_doubt(
+                "this member is cut off and could not save the event, so the others will receive it \
+                 only if this member keeps running; check its disk",
+            )));
+        }
+        Ok(ltime)
+    }
+
+    /// Waits until an event that is held for the end of an outage is on disk. Returns `None` if the
+    /// disk fails or hangs, or the node stops.
+    async fn wait_until_saved(&self, ltime: u64) -> Option<()> {
+        let deadline = Instant::now() + TURN_MAX;
+        let is_saving = move |core: &Core| core.is_saving_user_event(ltime);
+        let has_failed = move |core: &Core| core.fails_to_save_user_event(ltime);
+        while self.read(is_saving).await? {
+            if self.read(has_failed).await? || Instant::now() >= deadline {
+                return None;
+            }
+            self.pause_until(Instant::now() + SAVE_CHECK).await?;
+        }
+        Some(())
     }
 
     /// Rejects further user events, and waits up to `limit` until the accepted ones have been sent.

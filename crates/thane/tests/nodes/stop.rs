@@ -8,7 +8,7 @@ use thane::access::{Grant, Kind, OperatorKey, Rules, Scope};
 use thane::calls::CallError;
 use thane::storage::{Change, Changes, Row, Storage};
 use thane::testing::{Line, Network};
-use thane::{Builder, Coalesce, Error, ErrorCode, LeaveError, Node, Unshared};
+use thane::{Builder, Coalesce, Error, ErrorCode, ErrorKind, LeaveError, Node, Unshared};
 use tokio::time::{Instant, sleep};
 
 use super::external::Disk;
@@ -428,6 +428,34 @@ impl Storage for SmallDisk {
         }
         self.disk.write(changes)
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_is_cut_off_acknowledges_only_the_events_on_its_disk() {
+    let net = Network::new(1);
+    let disks: [SmallDisk; 3] = Default::default();
+    let disk = |name: &str| disks[usize::from(name.as_bytes()[0] - b'a')].clone();
+    let [a, _b, c] = cluster_of(|name| builder(&net, name).storage(disk(name))).await;
+    let send = |payload: &'static str| c.user_event("reading", payload, Coalesce::No);
+    let set_full = |is_full| disk("c").is_full.store(is_full, Ordering::Relaxed);
+    net.partition(["c"], ["a", "b"]);
+    sleep(60 * SECOND).await;
+    send("1").await.unwrap();
+    assert_eq!(saved_events(&disk("c").disk), 1);
+
+    set_full(true);
+    assert_eq!(send("2").await.unwrap_err().kind(), ErrorKind::InDoubt);
+    set_full(false);
+    sleep(15 * SECOND).await;
+    send("3").await.unwrap();
+    assert_eq!(saved_events(&disk("c").disk), 3);
+
+    set_full(true);
+    send("4").await.unwrap_err();
+    let mut events = a.events();
+    net.heal();
+    assert_eq!(payloads(&mut events).await, ["1", "2", "3", "4"]);
+    send("5").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -32,10 +32,16 @@ pub(super) struct CaughtUp {
     /// The replicas that are still writing what they have loaded, each with its barrier.
     writing: BTreeMap<u8, u64>,
     is_changed: bool,
+    /// Whether the storage had replicas at the start.
+    has_replicas: bool,
 }
 
 impl CaughtUp {
-    pub(super) fn restore(cx: &mut LayerContext<'_>, rows: &[(Bytes, Bytes)]) -> Self {
+    pub(super) fn restore(
+        cx: &mut LayerContext<'_>,
+        rows: &[(Bytes, Bytes)],
+        has_replicas: bool,
+    ) -> Self {
         let row = rows.iter().find(|(key, _)| key == ROW);
         // A damaged row counts as an empty one, which assumes the least.
         let layers = row.map(|(_, row)| wire::decode(row).map_or_default(|it: Row| it.layers));
@@ -46,6 +52,7 @@ impl CaughtUp {
         cx.cx.search.caught_up.extend(saved.iter().flatten());
         Self {
             saved,
+            has_replicas,
             ..Self::default()
         }
     }
@@ -54,7 +61,10 @@ impl CaughtUp {
     /// writing. The last step of a stop writes all contents, so it does not wait for them.
     pub(super) fn update(&mut self, cx: &mut LayerContext<'_>, is_last_step: bool) -> bool {
         if self.saved.is_none() {
-            migrate(cx);
+            // A snapshot may have outlived the storage.
+            if self.has_replicas {
+                migrate(cx);
+            }
             self.is_changed = true;
         }
         let saved = self.saved.get_or_insert_default();

@@ -54,7 +54,7 @@ impl Node {
         self.cx.detector_has_peers()
             || !self.cx.table.failed().is_empty()
             || self.seeks_unlisted_members()
-            || has_saved_events && self.cx.misses_seeds()
+            || has_saved_events && self.cx.misses_any_seeds()
     }
 
     /// Takes up the events that the previous run could not hand over.
@@ -85,6 +85,19 @@ impl Node {
             + events
                 .own_unshared(&self.cx)
                 .max(self.cx.events_being_sent())
+    }
+
+    /// Whether the user event with this Lamport time must be saved for the end of an outage, and is not on
+    /// disk yet.
+    pub fn is_saving_user_event(&self, ltime: u64) -> bool {
+        let mut unconfirmed = self.cx.saved_events.unconfirmed.values();
+        unconfirmed.any(|event| event.ltime == ltime)
+    }
+
+    /// Whether an attempt to save that event has failed. The node keeps trying.
+    pub fn fails_to_save_user_event(&self, ltime: u64) -> bool {
+        let mut unconfirmed = self.cx.saved_events.unconfirmed.values();
+        unconfirmed.any(|event| event.ltime == ltime && event.has_failed)
     }
 
     /// The number of remembered user events, from any sender, that arrived within the last `period`.

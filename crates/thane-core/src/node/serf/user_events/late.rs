@@ -145,7 +145,7 @@ impl Late {
         if saved.events.len() > 2 * self.backlog.len().max(CUT_OFF_EVENTS_MAX) {
             saved.retain(|serial| self.backlog.contains(serial));
         }
-        saved.insert(event.serial, || wire::encode(event).into());
+        saved.insert(event.serial, event.ltime, || wire::encode(event).into());
     }
 
     /// Saves the events that would be lost if this node and its side stopped.
