@@ -40,6 +40,8 @@ thane_term::flags! {
 const LOST: i32 = 1;
 /// The exit status if the lock was not free in time: `EX_TEMPFAIL` of `sysexits`.
 const NOT_FREE: i32 = 75;
+/// Maximum time for the check of the lock after its command. It allows for one election.
+const LAST_CHECK_MAX: Duration = Duration::from_secs(3);
 /// Maximum time to wait for the release of the lock. If that fails, the lease expires.
 const RELEASE_MAX: Duration = Duration::from_secs(5);
 /// Maximum time to wait when ending a session that does not hold the lock.
@@ -293,6 +295,14 @@ impl Lock<'_> {
                 is_lost = true;
             }
             if let Some(status) = job.poll(now) {
+                if !is_lost && status.success() && self.is_revoked() {
+                    report(&format!(
+                        "The lock '{}' was lost while the command was running. {}\n",
+                        for_terminal(self.name),
+                        self.claim.reason_for_loss()
+                    ));
+                    is_lost = true;
+                }
                 // A supervisor must see a failure, so that it starts the job again.
                 if is_lost {
                     let failure = Some(status).filter(|status| !status.success());
@@ -313,6 +323,27 @@ impl Lock<'_> {
                 job.forward(received, Stop::All);
             }
         }
+    }
+
+    /// Asks the voters whether the lock has been taken away. Without a response, the lease is the only
+    /// evidence, and it has not run out.
+    fn is_revoked(&mut self) -> bool {
+        let Some(session) = self.claim.session() else {
+            return false;
+        };
+        let asked = lease_time();
+        self.requests.send(Request::Renew(session.to_owned()));
+        while let Some(event) = self.receive(Some(asked + LAST_CHECK_MAX)) {
+            if let Event::Response(response) = event {
+                let is_answer =
+                    matches!(response.request, Request::Renew(_)) && response.sent >= asked;
+                self.claim.handle(response, lease_time());
+                if is_answer {
+                    break;
+                }
+            }
+        }
+        self.claim.is_revoked()
     }
 
     /// Sends the requests that are due, and waits for an event until `until`. Responses go to the

@@ -13,8 +13,8 @@ use thane_http::ApiError;
 const WITHOUT_PROTECTION: &str = "this agent has no gossip key or identities, so any host could \
     join it and read its data. Protect the cluster with -encrypt or 'thane init', or start the \
     agent with -insecure if you trust every host on its network";
-const WITHOUT_DISK: &str = "this agent has no data directory, so a restart would lose its keys and \
-    messages. Start it with -data-dir, or with -ephemeral if that is acceptable";
+const WITHOUT_DISK: &str = "this agent has no data directory, so a restart would lose this write. \
+    Start it with -data-dir, or with -ephemeral if that is acceptable";
 
 /// The safeguards that apply to an agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -53,7 +53,7 @@ impl Safeguards {
             return consul;
         }
         consul.route_layer(from_fn(move |request: Request, next: Next| async move {
-            if request.uri().path().starts_with("/v1/") {
+            if !matches!(request.uri().path(), "/" | "/openapi.json") {
                 let refusal = Error::disabled(self.explain("Consul's API"));
                 return Err(ApiError::from(refusal));
             }

@@ -156,7 +156,7 @@ enum Patience {
 
 impl Recursor {
     async fn query(
-        &self,
+        self: &Arc<Self>,
         question: &[u8],
         transport: Transport,
         answer_bytes_max: usize,
@@ -170,23 +170,39 @@ impl Recursor {
             (_, Transport::Tcp) => QUERY_TIMEOUT.min(2 * lock(&self.health).take_head_start(sent)),
         };
         lock(&self.health).sent(sent);
-        let queried = async {
+        let (addr, question) = (self.addr, question.to_vec());
+        let mut queried = Box::pin(async move {
             match transport {
-                Transport::Udp => by_packet(self.addr, question, answer_bytes_max).await,
-                Transport::Tcp => by_stream(self.addr, question).await,
+                Transport::Udp => by_packet(addr, &question, answer_bytes_max).await,
+                Transport::Tcp => by_stream(addr, &question).await,
+            }
+        });
+        let error = match timeout(limit, &mut queried).await {
+            Ok(Ok(answer)) => {
+                lock(&self.health).responded(sent.elapsed());
+                return Some(answer);
+            }
+            Ok(Err(error)) => error,
+            Err(_elapsed) => {
+                if limit < QUERY_TIMEOUT && lock(&self.health).take_listener(Instant::now()) {
+                    tokio::spawn(Arc::clone(self).await_late_response(queried, sent));
+                }
+                io::ErrorKind::TimedOut.into()
             }
         };
-        let result = timeout(limit, queried).await;
-        match result.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(answer) => {
-                lock(&self.health).responded(sent.elapsed());
-                Some(answer)
-            }
-            Err(error) => {
-                tracing::debug!(target: "agent.dns", "recursor {} did not respond: {error}", self.addr);
-                lock(&self.health).query_failed(sent, Instant::now());
-                None
-            }
+        tracing::debug!(target: "agent.dns", "recursor {addr} did not respond: {error}");
+        lock(&self.health).query_failed(sent, Instant::now());
+        None
+    }
+
+    async fn await_late_response(
+        self: Arc<Self>,
+        queried: impl Future<Output = io::Result<Vec<u8>>>,
+        sent: Instant,
+    ) {
+        let time_left = QUERY_TIMEOUT.saturating_sub(sent.elapsed());
+        if let Ok(Ok(_response)) = timeout(time_left, queried).await {
+            lock(&self.health).responded(sent.elapsed());
         }
     }
 }

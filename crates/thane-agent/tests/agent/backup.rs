@@ -398,6 +398,19 @@ fn the_data_of_another_cluster_replaces_neither_a_backup_nor_a_store() {
 }
 
 #[test]
+fn one_shared_key_does_not_let_another_cluster_replace_a_backup() {
+    let folders = Folders::new();
+    let [production, staging] = ["a", "b"].map(|name| voter(&folders, name));
+    for key in ["color", "size", "shape"] {
+        run(&production, &format!("kv -consistent put {key} 1"));
+    }
+    run(&staging, "kv -consistent put color 2");
+    let save = format!("backup save {}", folders.of("backup"));
+    run(&production, &save);
+    fails(&staging, &save, "another Raft log");
+}
+
+#[test]
 fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
     let folders = Folders::new();
     let seed = agent("seed", None, &[]);

@@ -110,6 +110,17 @@ fn a_lost_lock_is_a_failure_even_if_the_command_succeeds() {
 }
 
 #[test]
+fn a_lock_that_is_deleted_just_before_its_command_ends_counts_as_lost() {
+    let folders = Folders::new();
+    let a = voter(&folders);
+    let (binary, address) = (env!("CARGO_BIN_EXE_thane"), a.address("RPC addr"));
+    let script = format!("{binary} kv -consistent delete -rpc-addr={address} locks/backup");
+    let output = output_of(&a, &["lock", "backup", "sh", "-c", &script]);
+    let is_reported = String::from_utf8_lossy(&output.stderr).contains("It was deleted");
+    assert!(is_reported && !output.status.success(), "{output:?}");
+}
+
+#[test]
 fn the_children_of_a_script_end_with_its_lock() {
     let folders = Folders::new();
     let mut a = voter(&folders);

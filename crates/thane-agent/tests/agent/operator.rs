@@ -166,6 +166,10 @@ fn bad_input_changes_nothing() {
             "acl token create -operator-key=@key -ttl=-1h app",
             "must be positive",
         ),
+        (
+            "acl token create -operator-key=@key -policy=admin -policy=denny app",
+            "no policy named 'denny'",
+        ),
         ("acl token revoke -operator-key=@key app", "no token named"),
         ("acl token app", "Specify 'create NAME'"),
     ] {

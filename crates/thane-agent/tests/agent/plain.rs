@@ -83,6 +83,7 @@ fn an_unprotected_agent_serves_members_and_events_over_http_but_no_catalog() {
         ("GET", "/v1/catalog/services"),
         ("GET", "/v1/health/service/web"),
         ("PUT", "/v1/agent/service/register"),
+        ("POST", "/v3/discovery:endpoints"),
         ("GET", "/v1/kv/color"),
         ("GET", "/v1/thane/kv/color"),
         ("GET", "/v1/thane/topics"),
@@ -194,5 +195,63 @@ fn a_lookup_that_needs_fresh_data_fails_while_the_agent_is_cut_off() {
     assert_eq!(
         ["consistent", "max_stale=1h", "stale", ""].map(status),
         [500, 200, 200, 200]
+    );
+}
+
+#[test]
+fn an_agent_without_a_data_directory_takes_no_external_service_or_prepared_query() {
+    let a = start(&[&format!("-http-addr={}", own_address(116))]);
+    let node = r#"{"Node": "hosted", "Address": "192.0.2.7"}"#;
+    let query = r#"{"Name": "db", "Service": {"Service": "db"}}"#;
+    for (method, path, body) in [
+        ("PUT", "/v1/catalog/register", node),
+        ("POST", "/v1/query", query),
+    ] {
+        let response = a.ask_with(method, path, "", body);
+        assert!(response.body.contains("-ephemeral"), "{response:?}");
+    }
+}
+
+#[test]
+fn an_agent_that_has_lost_a_part_of_its_directory_denies_nothing_while_it_is_cut_off() {
+    let folders = Folders::new();
+    let directory = folders.of("a");
+    let seed = agent("seed", None, &["-services"]);
+    let flags = [
+        format!("-retry-join={}", seed.address("Bind addr")),
+        format!("-data-dir={directory}"),
+        format!("-http-addr={}", own_address(117)),
+    ];
+    let start = || agent("a", None, &flags.each_ref().map(String::as_str));
+    let stop = |a: Agent| {
+        a.signal("TERM");
+        a.wait();
+    };
+    let a = start();
+    run(&a, "ready -wait=1m");
+    drop(seed);
+    stop(a);
+
+    let snapshot = format!("{directory}/members.snapshot");
+    let members = std::fs::read(&snapshot).unwrap();
+    std::fs::remove_file(&snapshot).unwrap();
+    let a = start();
+    a.until_shown(&["services", "register", "-name=own"], "Registered");
+    let status = |path: &str| a.ask_with("GET", &format!("/v1/{path}"), "", "").status;
+    thane_test_support::wait_until("the own service", || status("health/service/own") == 200);
+    assert_eq!(status("health/service/web"), 500);
+    assert_eq!(status("health/service/own?max_stale=1h"), 500);
+    stop(a);
+
+    std::fs::write(&snapshot, members).unwrap();
+    for file in ["thane.redb", "thane.journal"] {
+        std::fs::remove_file(format!("{directory}/{file}")).unwrap();
+    }
+    let a = start();
+    refused(&a, &["kv", "get", "color"], "still loading");
+    refused(
+        &a,
+        &["subscribe", "log", "-from=oldest", "-until-now"],
+        "still loading",
     );
 }

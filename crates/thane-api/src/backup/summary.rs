@@ -102,6 +102,17 @@ impl Summary {
         {
             return Some(format!("is missing the section '{name}'"));
         }
+        // A cluster that was rebuilt from an export has a new log too, but keeps most of its keys.
+        let [logs, earlier_logs] = [self, earlier].map(|it| &it.manifest.logs);
+        let is_other_log = !logs.is_empty()
+            && !earlier_logs.is_empty()
+            && logs.iter().all(|log| !earlier_logs.contains(log));
+        let shared_names = self.names.intersection(&earlier.names).count();
+        if is_other_log && 2 * shared_names < earlier.names.len() {
+            return Some(
+                "is of another Raft log, and lacks most of its keys and topics".to_owned(),
+            );
+        }
         (!earlier.names.is_empty() && self.names.is_disjoint(&earlier.names))
             .then(|| "has none of its keys and topics".to_owned())
     }

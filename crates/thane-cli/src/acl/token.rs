@@ -11,12 +11,13 @@ use thane_term::output::{CommandResult, Failure, Output};
 use crate::connection::{RPC_ADDR, token};
 use crate::init_directory::InitDirectory;
 use crate::operator::checkpoint::sign_if_due;
-use crate::signed_change::{SignedChange, read_text, warn, with_operator_key};
+use crate::signed_change::{SignedChange, read_text, refuse, warn, with_operator_key};
 
 thane_term::flags! {
     POLICY: [String] = "policy",
     TTL: GoDuration = "ttl",
     SECRET_FILE: str = "secret-file",
+    FORCE: bool = "force",
 }
 
 /// The name of the built-in policy with all permissions, and of the token that `thane init`
@@ -50,6 +51,10 @@ pub(super) fn flags() -> FlagSet {
     .flag(
         SECRET_FILE,
         "File with an existing secret of at least 32 characters to keep, or - for standard input.",
+    )
+    .flag(
+        FORCE,
+        "Create the token even if only some of its policies exist.",
     )
     .example("thane acl token create -operator-key=operator.key -policy=vault vault-1")
     .example("thane acl token create -operator-key=operator.key -policy=admin -ttl=8h alice")
@@ -89,10 +94,26 @@ fn new_token(parsed: &Parsed, name: &str) -> Result<NewToken, Failure> {
     Ok(token)
 }
 
+/// A misspelled policy may be the one that denies what the others grant.
+fn ensure_policies_exist(parsed: &Parsed, change: &SignedChange) -> CommandResult {
+    let policies = parsed.comma_separated(POLICY);
+    let (known, missing): (Vec<_>, Vec<_>) =
+        policies.partition(|name| change.known.policy(name).is_some());
+    if known.is_empty() || missing.is_empty() || parsed[FORCE] {
+        return Ok(());
+    }
+    refuse(
+        &format!("there is no policy named '{}'", missing.join("' or '")),
+        "Check the name with 'thane acl list', or set the policy first. To create the token \
+         without its rules, add -force.",
+    )
+}
+
 fn create(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let token = new_token(parsed, name)?;
     let directory = InitDirectory::open(parsed)?;
     let mut change = SignedChange::begin_with_any_token(parsed, "creating the token")?;
+    ensure_policies_exist(parsed, &change)?;
     let signed = change
         .key
         .create_token(&change.known, &token, SystemTime::now());
@@ -110,6 +131,7 @@ fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     // A concurrent rotation must see this one's token.
     let mut directory = InitDirectory::open(parsed)?;
     let mut change = SignedChange::begin_with_any_token(parsed, "rotating the token")?;
+    ensure_policies_exist(parsed, &change)?;
     let known = &change.known;
     let now = SystemTime::now();
     let (policies, ttl) = match known

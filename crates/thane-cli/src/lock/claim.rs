@@ -144,6 +144,10 @@ impl Claim {
         self.is_revoked || self.lost_at().is_none_or(|at| now >= at)
     }
 
+    pub(super) const fn is_revoked(&self) -> bool {
+        self.is_revoked
+    }
+
     pub(super) const fn reason_for_loss(&self) -> &'static str {
         if self.is_revoked {
             "It was deleted, or its session has ended."

@@ -32,7 +32,9 @@ impl Survival {
 
     /// Starts watching, just before the server gets the signal.
     pub(super) fn watch(&mut self, now: Instant) {
-        self.was_listening = self.is_listening();
+        // A server that is still draining after an earlier signal has closed its port already.
+        let is_draining = self.due.is_some() && self.was_listening;
+        self.was_listening = is_draining || self.is_listening();
         self.due = Some(now + SURVIVAL);
     }
 
@@ -76,6 +78,7 @@ mod tests {
             let now = Instant::now();
             survival.watch(now);
             let _kept = keeps_port.then_some(listener);
+            survival.watch(now);
             assert!(!survival.has_survived(now));
             assert_eq!(survival.has_survived(now + SURVIVAL), keeps_port);
         }

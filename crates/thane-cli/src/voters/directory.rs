@@ -61,6 +61,12 @@ pub(super) fn update(parsed: &Parsed, change: Change) -> CommandResult {
          Raft log.",
     );
     let (Some(mut directory), [member]) = (InitDirectory::open(parsed)?, parsed.args()) else {
+        if change == Change::Removed && !parsed[KEEP_TOKEN] {
+            advise(
+                "no join token was closed, because that needs the operator key in a directory from \
+                 'thane init'. If the voter has one, close it with 'thane identity close-token'.",
+            );
+        }
         return Ok(());
     };
     let mut signed = SignedChange::begin_identities(parsed, WHAT)?;

@@ -184,6 +184,11 @@ impl Replica {
             } else {
                 cx.cx.search.former.clear();
             }
+            let misses_seeds =
+                is_incomplete && (contents.doubts.misses_seeds || outage::misses_whole_cluster(cx));
+            if std::mem::replace(&mut contents.doubts.misses_seeds, misses_seeds) != misses_seeds {
+                contents.notify_reader();
+            }
             let missing = outage::missing_members(cx);
             let is_catching_up = is_incomplete && missing.is_empty();
             if missing != contents.doubts.missing && !is_catching_up {

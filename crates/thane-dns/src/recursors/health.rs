@@ -28,6 +28,9 @@ const BRIEF_MAX: Duration = Duration::from_millis(250);
 const USUAL_RESPONSE_TIME: Duration = Duration::from_millis(25);
 /// One query in this time still gets the longer head start, in case the server has become slower.
 const PATIENCE_INTERVAL: Duration = Duration::from_secs(5);
+/// One query in this time stays open after its head start, so that a late response shows that the
+/// server is back. Each takes a socket for up to [`QUERY_TIMEOUT`].
+const LISTENING_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Health {
@@ -38,6 +41,8 @@ pub(crate) struct Health {
     failed: Option<Instant>,
     /// When a query last got the longer head start.
     was_patient: Option<Instant>,
+    /// When a query last stayed open after its head start.
+    has_listened: Option<Instant>,
     response_time: Option<Duration>,
 }
 
@@ -77,6 +82,15 @@ impl Health {
     /// Whether a query has failed within this time, with no response since.
     pub(crate) fn has_failed_within(&self, span: Duration, now: Instant) -> bool {
         self.failed.is_some_and(|at| now - at < span)
+    }
+
+    /// Returns whether to keep listening for the response to a query whose head start is over.
+    pub(super) fn take_listener(&mut self, now: Instant) -> bool {
+        self.has_listened
+            .take_if(|at| now - *at >= LISTENING_INTERVAL);
+        let is_due = self.has_listened.is_none();
+        self.has_listened.get_or_insert(now);
+        is_due
     }
 
     /// Returns the head start for the next query.

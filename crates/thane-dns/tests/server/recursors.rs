@@ -24,6 +24,8 @@ enum Manner {
     Silent,
     /// Like `Answers(1)`, but ignores names that contain `flaky`.
     Flaky,
+    /// Like `Flaky`, but its responses over UDP take 100 ms.
+    Slow,
 }
 
 /// A mock recursor on loopback, which stops on drop.
@@ -42,6 +44,9 @@ impl Recursor {
             let mut buffer = [0; 512];
             while let Ok((length, from)) = packets.recv_from(&mut buffer).await {
                 if let Some(answer) = reply(&buffer[..length], manner, 512) {
+                    if matches!(manner, Manner::Slow) {
+                        tokio::time::sleep(Duration::from_millis(100)).await;
+                    }
                     packets.send_to(&answer, from).await.unwrap();
                 }
             }
@@ -69,8 +74,8 @@ fn reply(question: &[u8], manner: Manner, bytes_max: usize) -> Option<Vec<u8>> {
     let (rcode, count) = match manner {
         Manner::Answers(count) => (Rcode::NOERROR, count),
         Manner::Fails(rcode) => (rcode, 0),
-        Manner::Flaky if !is_flaky => (Rcode::NOERROR, 1),
-        Manner::Silent | Manner::Flaky => return None,
+        Manner::Flaky | Manner::Slow if !is_flaky => (Rcode::NOERROR, 1),
+        Manner::Silent | Manner::Flaky | Manner::Slow => return None,
     };
     let mut message = MessageBuilder::new_vec()
         .start_answer(question, rcode)
@@ -176,6 +181,23 @@ async fn the_first_recursor_is_still_asked_after_it_has_lost_lookups() {
         ("db.corp.test", "NOERROR"),
     ] {
         assert_eq!(ask(server.addr(), name, Rtype::A).await.rcode, rcode);
+    }
+}
+
+#[tokio::test]
+async fn a_late_response_restores_the_first_recursors_head_start() {
+    let (settings, _recursors) =
+        with_recursors(&[Manner::Slow, Manner::Fails(Rcode::NXDOMAIN)]).await;
+    let (_node, server) = start(settings, Vec::new()).await;
+    for _ in 0..10 {
+        ask(server.addr(), "flaky.example.com", Rtype::A).await;
+    }
+    // Without late responses, only one query in 5 s would wait long enough.
+    let mut misdirected = 0;
+    while ask(server.addr(), "db.corp.test", Rtype::A).await.rcode != "NOERROR" {
+        misdirected += 1;
+        assert!(misdirected < 10);
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 

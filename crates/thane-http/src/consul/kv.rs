@@ -232,7 +232,7 @@ async fn read(asked: ApiRequest) -> Reply {
         Ok(answer)
     })
     .await
-    .and_then(|response| with_age(params, response, store.freshness()))
+    .and_then(|response| with_age(api, params, response, store.freshness()))
 }
 
 fn list_and_share(asked: &ApiRequest, version: Option<u64>) -> Result<Answer, ApiError> {

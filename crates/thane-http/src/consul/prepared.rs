@@ -193,7 +193,7 @@ async fn respond(
         std::future::ready(evaluate())
     })
     .await?;
-    with_age(params, response, services.catalog().freshness())
+    with_age(api, params, response, services.catalog().freshness())
 }
 
 struct QueryChanges(thane::kv::Watch);
@@ -313,6 +313,7 @@ fn unblockable(api: &Api, params: &Params, body: &impl Serialize) -> Reply {
     let mut response = blocking::json(body)?;
     blocking::add_index(response.headers_mut(), 1);
     with_age(
+        api,
         params,
         response,
         api.node().services().catalog().freshness(),

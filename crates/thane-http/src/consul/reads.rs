@@ -227,7 +227,7 @@ impl Read {
         let services = api.node().services();
         services.loaded().await.map_err(ApiError::internal)?;
         let catalog = services.catalog();
-        ensure_fresh(&self.params, catalog.freshness())?;
+        ensure_fresh(api, &self.params, catalog.freshness())?;
         let watched = blocking::waits(&self.params)?.then(|| api.relays().watch(catalog, subjects));
         let evaluate = || {
             // A member that started alone returns to the loading state when it meets other members.
@@ -270,19 +270,26 @@ impl Read {
         };
         let evaluate = || std::future::ready(evaluate());
         let response = blocking::respond(&self.params, watched, evaluate).await?;
-        with_age(&self.params, response, catalog.freshness())
+        with_age(api, &self.params, response, catalog.freshness())
     }
 }
 
+/// The time that may pass between two readings of the node's clock. No replica catches up and is cut
+/// off again this soon after a start.
+const CLOCK_SLACK: std::time::Duration = std::time::Duration::from_millis(500);
+
 /// Fails if a replica is too stale for the `consistent` or `max_stale` parameter.
-fn ensure_fresh(params: &Params, freshness: Freshness) -> Result<(), ApiError> {
+fn ensure_fresh(api: &Api, params: &Params, freshness: Freshness) -> Result<(), ApiError> {
     let age_max = blocking::max_stale(params)?;
     let Freshness::Stale { age } = freshness else {
         return Ok(());
     };
-    if params.has("consistent") || age_max.is_some_and(|age_max| age > age_max) {
+    // A replica that has been stale since the start may be of any age.
+    let is_age_unknown = age + CLOCK_SLACK >= api.node().now().since_start();
+    let is_too_old = age_max.is_some_and(|age_max| age > age_max || is_age_unknown);
+    if params.has("consistent") || is_too_old {
         return Err(ApiError::internal(Error::unavailable(format!(
-            "this agent has been cut off from its cluster for {}s; use another agent, or omit \
+            "this agent has been cut off from its cluster for at least {}s; use another agent, or omit \
              ?consistent and ?max_stale to read its last known state",
             age.as_secs()
         ))));
@@ -292,8 +299,13 @@ fn ensure_fresh(params: &Params, freshness: Freshness) -> Result<(), ApiError> {
 
 /// Reports the age of a stale replica, or fails if the request does not accept that age.
 /// `X-Consul-KnownLeader` stays true, because clients would otherwise discard reachable instances.
-pub(crate) fn with_age(params: &Params, mut response: Response, freshness: Freshness) -> Reply {
-    ensure_fresh(params, freshness)?;
+pub(crate) fn with_age(
+    api: &Api,
+    params: &Params,
+    mut response: Response,
+    freshness: Freshness,
+) -> Reply {
+    ensure_fresh(api, params, freshness)?;
     if let Freshness::Stale { age } = freshness {
         response
             .headers_mut()

@@ -193,6 +193,9 @@ impl ExternalServices {
     /// # Errors
     /// See [`ExternalError`].
     pub async fn register(&self, registration: Registration) -> Result<(), ExternalError> {
+        let node = &self.services.node;
+        node.ensure_accepts_replicated_writes()
+            .map_err(WriteError::from)?;
         self.loaded().await?;
         let adopted = self.change(|plan| {
             plan.adopt(&registration.node.name);

@@ -365,6 +365,7 @@ impl PreparedQueries {
 
     async fn admit(&self, definition: &Definition) -> Result<(), Error> {
         definition.validate()?;
+        self.node.ensure_accepts_replicated_writes()?;
         let Some(session) = definition.session else {
             return Ok(());
         };

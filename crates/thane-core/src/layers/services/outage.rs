@@ -160,7 +160,7 @@ impl Outage {
     /// Whether this node misses most of its former members, or has found them so recently that
     /// their services may still be on their way.
     pub(super) fn lacks_former_services(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        if misses_former_members(cx) {
+        if misses_former_members(cx) || misses_whole_cluster(cx) {
             self.complete_at = Time::NEVER;
         } else if self.complete_at == Time::NEVER {
             self.complete_at = cx.now() + cx.config().probe_interval;
@@ -298,6 +298,15 @@ fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
             .live()
             .saturating_sub(cx.cx.partition_check.unreached.len())
             .max(1)
+        && cx.now().since_start() < cx.config().reconnect_timeout
+        && Quorum::find(cx) != Quorum::Alive
+}
+
+/// Whether this node reaches none of its seeds, and remembers no member whose services it is missing.
+/// That happens after a leave, a change of its name, or the loss of its snapshot.
+pub(super) fn misses_whole_cluster(cx: &mut LayerContext<'_>) -> bool {
+    cx.cx.search.former.is_empty()
+        && cx.cx.misses_any_seeds()
         && cx.now().since_start() < cx.config().reconnect_timeout
         && Quorum::find(cx) != Quorum::Alive
 }

@@ -62,6 +62,8 @@ pub struct Doubts {
     /// Empty, unless this node has restarted and misses most of its former members, along with
     /// their records. It then names up to ten of them.
     pub missing: Vec<Arc<str>>,
+    /// Whether this node has restarted without remembering any member, and reaches no seed.
+    pub misses_seeds: bool,
 }
 
 impl View {

@@ -125,7 +125,12 @@ pub(super) async fn endpoints(
         resources,
         type_url: ASSIGNMENT,
     })?;
-    reads::with_age(&Params::parse(""), response, services.catalog().freshness())
+    reads::with_age(
+        &api,
+        &Params::parse(""),
+        response,
+        services.catalog().freshness(),
+    )
 }
 
 /// Lists the instances that may receive traffic. An unknown service gets an empty list, because

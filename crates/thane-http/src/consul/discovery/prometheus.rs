@@ -60,7 +60,7 @@ pub(super) async fn targets(
     }
     drop(index);
     let freshness = services.catalog().freshness();
-    reads::with_age(&params, blocking::json(&targets)?, freshness)
+    reads::with_age(&api, &params, blocking::json(&targets)?, freshness)
 }
 
 fn target(index: &Index, instance: &Instance, datacenter: &str) -> Target {

@@ -71,6 +71,12 @@ impl Index {
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if this member has restarted, and
     /// has not reached its cluster since.
     pub fn ensure_complete(&self) -> Result<(), Error> {
+        if self.doubts.misses_seeds {
+            return Err(Error::unavailable(
+                "this agent has reached none of its seeds since it restarted, so it does not know \
+                 the services of other members; restore the connection, or correct its seeds",
+            ));
+        }
         if self.doubts.missing.is_empty() {
             return Ok(());
         }
