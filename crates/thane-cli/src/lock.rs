@@ -325,7 +325,7 @@ impl Lock<'_> {
         }
     }
 
-    /// Asks the voters whether the lock has been taken away. Without a response, the lease is the only
+    /// Checks with the voters whether the lock has been taken away. Without a response, the lease is the only
     /// evidence, and it has not run out.
     fn is_revoked(&mut self) -> bool {
         let Some(session) = self.claim.session() else {

@@ -56,7 +56,7 @@ pub(crate) struct Tenure {
     pub(crate) previous: Option<LeaderId>,
 }
 
-/// What a leader has to do.
+/// A leader's next task.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Due {
     pub(crate) commands: Vec<Command>,
@@ -69,7 +69,7 @@ struct Timer {
     /// The session's last renewal in the log.
     renewed: u64,
     deadline: Instant,
-    /// What was left at this leader's last mark, or zero if it has proposed the expiry.
+    /// The time that was left at this leader's last mark, or zero if it has proposed the expiry.
     marked: Option<Duration>,
 }
 

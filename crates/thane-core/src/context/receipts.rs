@@ -315,7 +315,8 @@ impl Context {
         self.has_cluster && !self.detector_has_peers()
     }
 
-    fn receives_nothing(&self) -> bool {
+    /// Whether no packet has arrived for so long that this node is probably cut off.
+    pub(crate) fn receives_nothing(&self) -> bool {
         let silence = self.config.probe_interval * SILENT_PROBES;
         !silence.is_zero() && self.now.since(self.last_packet) >= silence
     }

@@ -19,7 +19,7 @@ pub(crate) struct SavedEvents {
     pub(crate) unconfirmed: BTreeMap<Serial, Unconfirmed>,
     /// Whether the layers have yet to be notified of a change.
     pub(crate) has_changed: bool,
-    /// Whether `events` has those of the previous run, which this run does not offer yet.
+    /// Whether `events` has the previous run's events, which this run does not offer yet.
     pub(crate) is_restored: bool,
 }
 
@@ -27,6 +27,10 @@ pub(crate) struct SavedEvents {
 pub(crate) struct Unconfirmed {
     pub(crate) ltime: u64,
     /// The number of the record that writes the event, once there is one.
+    #[cfg_attr(
+        not(feature = "layers"),
+        expect(dead_code, reason = "only a layer writes records")
+    )]
     pub(crate) record: Option<u64>,
     /// Whether an attempt to write it has failed.
     pub(crate) has_failed: bool,
@@ -59,7 +63,7 @@ impl SavedEvents {
         self.retain(|_| false);
     }
 
-    /// Notes that this record has all events that no earlier one has.
+    /// Notes that this record has all events that no earlier record has.
     #[cfg(feature = "layers")]
     pub(crate) fn write_started(&mut self, record: u64) {
         for event in self.unconfirmed.values_mut() {

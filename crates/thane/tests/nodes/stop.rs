@@ -439,9 +439,10 @@ async fn a_member_that_is_cut_off_acknowledges_only_the_events_on_its_disk() {
     let send = |payload: &'static str| c.user_event("reading", payload, Coalesce::No);
     let set_full = |is_full| disk("c").is_full.store(is_full, Ordering::Relaxed);
     net.partition(["c"], ["a", "b"]);
-    sleep(60 * SECOND).await;
+    sleep(2 * SECOND + MOMENT).await;
     send("1").await.unwrap();
     assert_eq!(saved_events(&disk("c").disk), 1);
+    sleep(60 * SECOND).await;
 
     set_full(true);
     assert_eq!(send("2").await.unwrap_err().kind(), ErrorKind::InDoubt);
@@ -456,6 +457,21 @@ async fn a_member_that_is_cut_off_acknowledges_only_the_events_on_its_disk() {
     net.heal();
     assert_eq!(payloads(&mut events).await, ["1", "2", "3", "4"]);
     send("5").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_that_was_saved_during_a_short_silence_is_removed_after_it() {
+    let net = Network::new(1);
+    let disks: [Disk; 3] = Default::default();
+    let disk = |name: &str| disks[usize::from(name.as_bytes()[0] - b'a')].clone();
+    let [a, _b, c] = cluster_of(|name| builder(&net, name).storage(disk(name))).await;
+    let mut events = a.events();
+    net.partition(["c"], ["a", "b"]);
+    sleep(2 * SECOND + MOMENT).await;
+    net.heal();
+    c.user_event("reading", "1", Coalesce::No).await.unwrap();
+    assert_eq!(payloads(&mut events).await, ["1"]);
+    assert_eq!(saved_events(&disk("c")), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -238,6 +238,7 @@ fn write_msgpack(writer: &mut Writer<'_>, value: &Value) {
                 write_msgpack(writer, element);
             }
         }
+        Value::Bool(flag) => _ = writer.bool(*flag),
         text => _ = writer.str(text.as_str().unwrap()),
     }
 }

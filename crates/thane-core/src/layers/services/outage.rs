@@ -303,9 +303,11 @@ fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
 }
 
 /// Whether this node reaches none of its seeds, and remembers no member whose services it is missing.
-/// That happens after a leave, a change of its name, or the loss of its snapshot.
+/// That happens after a leave, a change of its name, or the loss of its snapshot. The seeds of a cell
+/// may all be in other cells, so they say nothing about its members.
 pub(super) fn misses_whole_cluster(cx: &mut LayerContext<'_>) -> bool {
-    cx.cx.search.former.is_empty()
+    cx.config().cell.is_none()
+        && cx.cx.search.former.is_empty()
         && cx.cx.misses_any_seeds()
         && cx.now().since_start() < cx.config().reconnect_timeout
         && Quorum::find(cx) != Quorum::Alive

@@ -8,9 +8,9 @@ use thane::calls::CATALOG_RECORDS_SERVICE;
 use thane::services::{external, prepared};
 use thane::{Error, Node, Status, presence};
 
-/// The response of a current replica that has no such records. Any other one leaves them possible.
+/// The response of a current replica that has no such records. After any other response, they may exist.
 const NO_RECORDS: &[u8] = b"none";
-/// Maximum number of members that are asked. All have the same records, so one response is enough.
+/// Maximum number of members to query. All have the same records, so one response is enough.
 const ASKED_MAX: usize = 3;
 /// It allows for a handshake on a slow line.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -96,8 +96,10 @@ async fn voters_that_are_all_far_apart_form_a_cluster_and_survive_a_failure() {
 #[tokio::test(start_paused = true)]
 async fn a_far_voter_helps_to_form_a_cluster_and_returns_with_an_empty_disk() {
     let net = Network::new(4);
+    let c = start(&net, "c").await;
     move_away(&net, "c", 600);
-    let [a, _b, c] = start_all(&net).await;
+    let a = start(&net, "a").await;
+    let _b = start(&net, "b").await;
     sleep(60 * SECOND).await;
     use_keys(&a.node).await;
 
@@ -106,6 +108,7 @@ async fn a_far_voter_helps_to_form_a_cluster_and_returns_with_an_empty_disk() {
     let builder = Node::builder().name("c").test_network(&net).seeds(VOTERS);
     let order = Order::voters(VOTERS).data_dir(net.data_dir("empty"));
     let _c = order.start_node(builder.kv(true)).await.unwrap();
+    move_away(&net, "c", 600);
     sleep(120 * SECOND).await;
     net.partition(["b"], ["a", "c"]);
     sleep(20 * SECOND).await;

@@ -127,9 +127,14 @@ impl Late {
 
     /// Holds a new event if this node is cut off.
     pub(super) fn note_new(&mut self, cx: &mut Context, serial: Serial, event: &UserEvent<'_>) {
+        let is_own = Some(serial.origin) == self.origin();
         let custody = match self.reach {
+            // An idle node takes much longer to suspect its peers than to notice their silence.
+            Reach::Majority if is_own && self.has_others && cx.receives_nothing() => {
+                return self.save(cx, &Numbered::new(serial, event));
+            }
             Reach::Majority => return,
-            Reach::Nobody if Some(serial.origin) == self.origin() => Custody::OnlyHere,
+            Reach::Nobody if is_own => Custody::OnlyHere,
             Reach::Nobody | Reach::Minority => Custody::ThisSide,
         };
         let event = Numbered::new(serial, event);
@@ -311,6 +316,11 @@ impl Late {
 
     /// Runs with every probe. Repeats offers that have failed, and frees the backlog in the end.
     pub(super) fn tick(&mut self, cx: &mut Context) {
+        // The silence was no outage, and the events that were saved during it have arrived.
+        let has_delivered_all = cx.receipts.unconfirmed() == 0 && !cx.receives_nothing();
+        if self.backlog.is_empty() && has_delivered_all && !cx.saved_events.is_restored {
+            cx.saved_events.clear();
+        }
         if self.backlog.is_empty() || self.reach == Reach::Nobody {
             return;
         }
