@@ -170,7 +170,8 @@ impl Recursor {
             (_, Transport::Tcp) => QUERY_TIMEOUT.min(2 * lock(&self.health).take_head_start(sent)),
         };
         lock(&self.health).sent(sent);
-        let (addr, question) = (self.addr, question.to_vec());
+        let addr = self.addr;
+        let question = question.to_vec();
         let mut queried = Box::pin(async move {
             match transport {
                 Transport::Udp => by_packet(addr, &question, answer_bytes_max).await,

@@ -112,10 +112,13 @@ impl<M: Member> RaftGroup<M> {
             } else {
                 memberships.any(|it| it)
             };
+            // A voter that responds but cannot help a quorum must not count toward the tolerance.
+            let is_loading_voter = is_loading && has_vote;
+            let can_help = !is_loading_voter && !self.is_too_far(*id);
             Voter {
                 name: node.addr.clone(),
                 has_vote,
-                is_reached: is_reached && !(is_loading && has_vote) && !self.is_too_far(*id),
+                is_reached: is_reached && can_help,
                 behind: behind.filter(|_| leads),
             }
         };
