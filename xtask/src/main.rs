@@ -17,6 +17,7 @@ mod debian;
 mod fuzz;
 mod image;
 mod kubernetes;
+mod planted;
 mod platforms;
 mod release;
 mod steps;
@@ -168,9 +169,10 @@ Usage: cargo xtask TASK [OPTIONS]
              --program PATH      use this binary instead of the release build
 
   bench crowd [SYSTEM...]
-           Loads three voters from `thane init` with stand-in members, which each hold a session and watch three keys, and then kills
+           Loads three voters from `thane init` with stand-in members, which each hold a session and watch some keys, and then kills
            the leader. Fails if a session is lost. The systems are thane, consul and etcd. It needs an open file limit of 32768.
              --members N         number of members (1000, and for thane also 5000)
+             --watches N         number of keys that each member watches (3)
              --megabytes N       size of another application's keys (200)
              --seconds N         duration of the measurement (30)
              --program PATH      use this binary instead of the release build
@@ -287,6 +289,10 @@ Usage: cargo xtask TASK [OPTIONS]
   simulate seed N [--lines]
            Repeats one seed, prints its faults and commands, and writes the agents' log and the clients' history to target/simulate.
 
+  planted [BUG...]
+           Runs the sweep against each bug in xtask/simulate/planted.patch, and fails if it misses one. Uses the last commit.
+             --seeds N           number of seeds for each bug (50)
+
   simulate budgets [PART...]
            Measures the costs of members and voters in virtual time, and compares them with xtask/simulate/budgets.txt. A part is
            a cluster size (25, 50 or 100) or the name of a scenario. Runs all parts unless some are named.
@@ -336,6 +342,7 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         "kubernetes" => kubernetes::run(arguments),
         "systemd" => systemd::run(arguments),
         "platforms" => platforms::run(arguments),
+        "planted" => planted::run(arguments),
         "api" => api::run(arguments),
         "release" => release::run(arguments),
         "upgrade" => upgrade::run(arguments),

@@ -133,7 +133,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             count: count.map_or(0, |count| count - shown),
             wait_ns: left.as_nanos() as u64,
             catches_up: false,
-            portable: is_portable,
+            portable: Some(is_portable),
         };
         let response = reader.read(parsed, &mut client, &read);
         let mut part = match response {
@@ -310,6 +310,7 @@ fn latest(client: &mut Client, topic: &str) -> Result<String, Failure> {
         topic: topic.to_owned(),
         from: "now".to_owned(),
         catches_up: true,
+        portable: Some(false),
         ..ReadTopic::default()
     };
     client

@@ -37,6 +37,7 @@ mod handover;
 mod kv;
 mod lease;
 mod lock;
+mod names;
 mod open;
 mod pages;
 mod partial;
@@ -46,7 +47,6 @@ mod renewal;
 mod replica;
 mod restore;
 mod scopes;
-mod unchanged;
 mod versioned_deletes;
 mod view;
 mod writes;
@@ -58,7 +58,7 @@ pub use thane_core::consistent::{
     Position, Refusal, Session, SessionId, SnapshotError, Step, Why, limits,
 };
 #[doc(hidden)]
-pub use thane_core::consistent::{Comparison, Epoch, KeysBackup, Pairs, Part};
+pub use thane_core::consistent::{Comparison, Epoch, IdenticalCas, KeysBackup, Pairs, Part};
 use thane_core::{CommandError, ErrorCode};
 use thiserror::Error;
 
@@ -70,21 +70,21 @@ pub use self::follower::Lane;
 pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
 #[doc(hidden)]
+pub use self::names::{Names, NamesQuery, NamesReply, NamesRequest};
+#[doc(hidden)]
 pub use self::open::Usage;
 #[doc(hidden)]
-pub use self::partial::{Excerpt, Hold, Linger};
+pub use self::partial::{Excerpt, Hold, Linger, Reader};
 pub use self::queue::{
     LockStatus, Waiter, has_waiters, is_queue_entry, lock_parts, locks, parts_of_locks, waiters,
 };
 #[doc(hidden)]
 pub use self::renewal::SessionState;
 #[doc(hidden)]
-pub use self::replica::Replica;
+pub use self::replica::{PartialPoll, PrefixSnapshot, Replica};
 #[doc(hidden)]
 pub use self::restore::{REVISION_MARGIN, RestoreReply, RestoreStep};
 pub use self::scopes::{Changes, Scope};
-#[doc(hidden)]
-pub use self::unchanged::IdenticalCas;
 #[doc(hidden)]
 pub use self::view::{Link, View};
 

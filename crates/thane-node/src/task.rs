@@ -2,8 +2,8 @@
 
 use std::pin::Pin;
 
-/// A task without a result.
-pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// A task, which usually has no result.
+pub type Task<T = ()> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Prepares a future for being spawned.
 ///
@@ -12,5 +12,14 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// glibc cannot reuse a freed aligned block for another of the same size. A large task then leaves a hole
 /// of several kilobytes next to each small allocation that outlives it, such as a log entry.
 pub fn boxed(future: impl Future<Output = ()> + Send + 'static) -> Task {
-    Box::pin(future)
+    pausable(Box::pin(future))
+}
+
+/// Lets a test network pause a task along with its machine.
+pub(crate) fn pausable<T: 'static>(task: Task<T>) -> Task<T> {
+    #[cfg(feature = "testing")]
+    if crate::testing::thread::has_network() {
+        return crate::testing::pause::pausable(task);
+    }
+    task
 }

@@ -73,6 +73,7 @@ mod disk;
 mod line;
 mod links;
 mod machine;
+pub(crate) mod pause;
 pub(crate) mod sockets;
 mod stream;
 mod tcp;
@@ -301,6 +302,26 @@ impl Network {
         if let Some(machine) = machine {
             machine.crash().await;
         }
+    }
+
+    /// Suspends a node and its voter until [`Network::resume`], as SIGSTOP or a frozen virtual machine
+    /// would. Packets wait in its sockets, and its clock keeps running. The application's own tasks keep
+    /// running too, and their calls to the node wait.
+    ///
+    /// # Panics
+    /// If no node with this name has been started.
+    #[track_caller]
+    pub fn pause(&self, name: &str) {
+        pause::pause(self.addr(name).ip());
+    }
+
+    /// Ends a [pause](Network::pause). A crash ends it too.
+    ///
+    /// # Panics
+    /// If no node with this name has been started.
+    #[track_caller]
+    pub fn resume(&self, name: &str) {
+        pause::resume(self.addr(name).ip());
     }
 
     /// Crashes a node, and then calls the function that starts it again. A node with the same name

@@ -14,6 +14,7 @@ mod first_use;
 mod followers;
 mod jumps;
 mod leader_lease;
+mod listings;
 mod lost_writes;
 mod membership;
 mod placement;
@@ -59,7 +60,7 @@ use self::followers::Snapshots;
 use self::lost_writes::LostWrites;
 use self::requests::Loading;
 use self::reverted::VotingFloor;
-use self::versions::LargeTransactions;
+use self::versions::Versions;
 use crate::disk::{Content, Disk};
 use crate::group_state::GroupState;
 use crate::last_contact::LastContact;
@@ -143,8 +144,8 @@ pub(crate) struct RaftGroup<M: Member> {
     confirmations: Confirmations,
     snapshots: Snapshots,
     held_polls: HeldPolls,
-    unlogged_renewals: versions::UnloggedRenewals,
-    large_transactions: LargeTransactions,
+    listings: listings::Listings,
+    versions: Versions,
     /// The ID of a partially received snapshot, and its bytes so far.
     incoming_snapshot: Mutex<(String, BytesMut)>,
     /// Held during a membership change or a leadership transfer.
@@ -262,8 +263,8 @@ impl<M: Member> RaftGroup<M> {
             confirmations: Confirmations::default(),
             snapshots: Snapshots::default(),
             held_polls: HeldPolls::default(),
-            unlogged_renewals: versions::UnloggedRenewals::default(),
-            large_transactions: LargeTransactions::default(),
+            listings: listings::Listings::default(),
+            versions: Versions::default(),
             incoming_snapshot: Mutex::default(),
             membership_lock: tokio::sync::Mutex::default(),
             given_up: watch::Sender::default(),

@@ -89,7 +89,8 @@ impl Upload {
             }
             LogCommand::Order { time, .. }
             | LogCommand::Decide { time, .. }
-            | LogCommand::DecideLarge { time, .. } => {
+            | LogCommand::DecideLarge { time, .. }
+            | LogCommand::DecideSkipping { time, .. } => {
                 if time.abs_diff(self.time) > ABANDONED_AFTER_MS {
                     *self = Self::default();
                 }

@@ -6,7 +6,7 @@ use thane::identity::Role;
 use thane::topics::authority::{KEYS_TOPIC, Question};
 
 /// Returns the lowest role that may send a request. A `question` of `None` stands for a step of a
-/// restore, or a request that cannot be decoded.
+/// restore, a listing of names, or a request that cannot be decoded.
 pub(crate) fn needed(question: Option<&Question>, is_relayed: bool) -> Role {
     match question {
         _ if is_relayed => Role::Voter,

@@ -168,7 +168,9 @@ impl Sequencer {
                 return (Vec::new(), Vec::new());
             }
             LogCommand::Restore { .. } => return (Vec::new(), Vec::new()),
-            LogCommand::Order { time, .. } | LogCommand::DecideLarge { time, .. } => {
+            LogCommand::Order { time, .. }
+            | LogCommand::DecideLarge { time, .. }
+            | LogCommand::DecideSkipping { time, .. } => {
                 self.time = self.time.max(*time);
             }
             LogCommand::Resize { time, own, above } => {

@@ -118,6 +118,9 @@ pub(crate) enum LogCommand {
     /// some. Voters before
     /// [`LOG_VERSION`] 6 cannot read it.
     Jump { above: u64 },
+    /// Like [`LogCommand::Decide`], but with a transaction that [skips](Command::allow_skipping)
+    /// unchanged values. Voters before [`LOG_VERSION`] 7 cannot read it.
+    DecideSkipping { time: u64, proposals: Vec<Proposal> },
 }
 
 impl fmt::Display for LogCommand {
@@ -129,11 +132,12 @@ impl fmt::Display for LogCommand {
 impl LogCommand {
     /// Builds the log entry for these proposals, in the oldest format that can represent them.
     pub(crate) fn of_proposals(time: u64, proposals: Vec<Proposal>) -> Self {
-        if proposals
-            .iter()
-            .flat_map(Proposal::commands)
-            .any(|command| Command::is_admitted(command))
-        {
+        let has_command = |is_meant: fn(&Bytes) -> bool| {
+            proposals.iter().flat_map(Proposal::commands).any(is_meant)
+        };
+        if has_command(|it| Command::skipping_in(it).is_some()) {
+            Self::DecideSkipping { time, proposals }
+        } else if has_command(|it| Command::is_admitted(it)) {
             Self::DecideLarge { time, proposals }
         } else if proposals.iter().any(Proposal::has_commands) {
             Self::Decide {
@@ -156,6 +160,7 @@ impl LogCommand {
             Self::DecideLarge { .. } => LARGE_TRANSACTIONS,
             Self::Resize { .. } => CAPACITIES,
             Self::Jump { .. } => JUMPS,
+            Self::DecideSkipping { .. } => SKIPPING,
         }
     }
 
@@ -164,7 +169,8 @@ impl LogCommand {
         match self {
             Self::Order { proposals, .. }
             | Self::Decide { proposals, .. }
-            | Self::DecideLarge { proposals, .. } => proposals,
+            | Self::DecideLarge { proposals, .. }
+            | Self::DecideSkipping { proposals, .. } => proposals,
             Self::Key { .. } | Self::Restore { .. } | Self::Resize { .. } | Self::Jump { .. } => {
                 &[]
             }
@@ -361,7 +367,7 @@ impl Setup {
 
 /// The version of the log entries that this release can apply. All voters must know the entries
 /// that are used.
-pub(crate) const LOG_VERSION: u32 = 6;
+pub(crate) const LOG_VERSION: u32 = 7;
 /// The first [`LOG_VERSION`] with [commands](Command) for consistent keys.
 pub(crate) const COMMANDS: u32 = 1;
 /// The first [`LOG_VERSION`] with restores.
@@ -375,6 +381,8 @@ pub(crate) const CAPACITIES: u32 = 4;
 pub(crate) const UNLOGGED_RENEWALS: u32 = 5;
 /// The first [`LOG_VERSION`] in which the numbers of topics [jump](LogCommand::Jump).
 pub(crate) const JUMPS: u32 = 6;
+/// The first [`LOG_VERSION`] in which transactions [skip](Command::allow_skipping) unchanged values.
+pub(crate) const SKIPPING: u32 = 7;
 
 /// Addresses a voter by its name alone. Other requests name the disk, so that a new disk does not
 /// respond in place of the old one.
@@ -388,7 +396,8 @@ wire! {
         5 Restore { time, step },
         6 DecideLarge { time, proposals: Unbounded },
         7 Resize { time, above, own },
-        8 Jump { above }
+        8 Jump { above },
+        9 DecideSkipping { time, proposals: Unbounded }
     }
     struct Proposal { sender: Unchecked, number, is_again, items: Unbounded }
     enum VoterRequest {

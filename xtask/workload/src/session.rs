@@ -15,7 +15,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(super) struct Session {
     agent: Agent,
-    id: String,
+    pub(super) id: String,
 }
 
 impl Session {

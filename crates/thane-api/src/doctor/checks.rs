@@ -50,6 +50,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(keys(own));
     findings.extend(sealed::check(own));
     findings.extend(replicas::capacity(own));
+    findings.extend(replicas::watched_keys(own));
     findings.extend(replicas::incomplete_restore(own));
     findings.extend(replicas::http_kv(own, peers));
     findings.extend(super::hidden_keys::check(own));

@@ -267,6 +267,11 @@ wire_form! {
         untrusted: Option<u64>,
         /// Which of the consistent keys a non-voter holds.
         partial: Option<String>,
+        /// The memory in which a voter remembers what the non-voters hold.
+        watched_bytes: Option<u64>,
+        watched_bytes_max: Option<u64>,
+        /// The voter that this agent follows, if that memory is full there.
+        voter_without_room: Option<String>,
         /// `ok` or `failing`.
         disk: Option<String>,
         /// `incomplete` until a restore has finished.

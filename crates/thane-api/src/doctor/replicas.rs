@@ -266,6 +266,29 @@ pub(super) fn capacity(view: &View) -> impl Iterator<Item = Finding> {
     })
 }
 
+/// Reports a voter that is running out of memory for remembering which keys its members hold.
+pub(super) fn watched_keys(view: &View) -> Option<Finding> {
+    let replica = &view.diagnosis.replica_consistent;
+    let what = if let Some(voter) = &replica.voter_without_room {
+        format!("voter {voter} has no memory left to remember the keys that this agent holds")
+    } else {
+        let (used, max) = replica.watched_bytes.zip(replica.watched_bytes_max)?;
+        let percent = used.saturating_mul(100).checked_div(max);
+        percent.filter(|percent| *percent >= NEARLY_FULL)?;
+        let [used, max] = [used >> 20, max >> 20];
+        format!("this voter uses {used} of {max} MiB to remember the keys that other members hold")
+    };
+    let remedy = "The limit is 256 MiB, or an eighth of the voter's memory limit. Beyond it, members \
+                  list all their keys in every poll. Watch prefixes instead of many single keys, or \
+                  give the voters more memory.";
+    Some(Finding::warning(
+        "watches-full",
+        "consistent keys",
+        what,
+        remedy,
+    ))
+}
+
 /// Reports a restore that has not finished.
 pub(super) fn incomplete_restore(view: &View) -> Option<Finding> {
     (view.diagnosis.replica_store.restore.as_deref() == Some("incomplete")).then(|| {

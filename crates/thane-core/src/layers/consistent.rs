@@ -60,9 +60,9 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod unchanged;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -83,6 +83,8 @@ pub use self::session::{LockDelay, NoSessionId, OnEnd, Session, SessionId};
 #[doc(hidden)]
 pub use self::snapshot::SnapshotDecoder;
 pub use self::snapshot::{SnapshotError, VERSION};
+#[doc(hidden)]
+pub use self::unchanged::{IdenticalCas, Skipped};
 
 /// The contents of a replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -115,6 +117,9 @@ pub struct Applied {
     pub changed: Vec<Arc<str>>,
     /// Whether a session was opened or ended.
     pub has_new_sessions: bool,
+    /// The steps that would have written what their keys already had.
+    #[doc(hidden)]
+    pub skipped: Skipped,
 }
 
 /// The result of a [`Step::DeleteTree`] with many keys.
@@ -148,6 +153,7 @@ impl Applied {
             outcome,
             changed: Vec::new(),
             has_new_sessions: false,
+            skipped: Skipped::default(),
         }
     }
 }
@@ -213,7 +219,7 @@ impl ConsistentStore {
                     ..Applied::done()
                 }
             }
-            Command::Transact(steps) => self.transact(revision, time, steps, trees),
+            Command::Transact(steps) => self.transact(time, steps, None, trees),
         }
     }
 
@@ -238,7 +244,12 @@ impl ConsistentStore {
         if let Some(capacity) = Command::capacity_in(command) {
             self.resize(capacity);
         }
+        let skipping = Command::skipping_in(command);
         match Command::decode(command) {
+            Ok(Command::Transact(steps)) => {
+                self.revision = revision;
+                self.transact(time, steps, skipping, trees)
+            }
             Ok(command) => self.execute(revision, time, command, trees),
             Err(_unknown) => {
                 self.revision = revision;
@@ -284,13 +295,7 @@ impl ConsistentStore {
     /// Returns the pairs whose key has this prefix, in key order, starting after the key `after`.
     pub fn list<'a>(&'a self, prefix: &str, after: Option<&str>) -> impl Iterator<Item = &'a Pair> {
         self.assert_prefix(prefix);
-        let begin = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after),
-            _ => Bound::Included(prefix),
-        };
-        self.pairs
-            .starting_at(begin)
-            .take_while(move |pair| pair.key.starts_with(prefix))
+        self.cached_list(prefix, after)
     }
 
     /// All sessions.

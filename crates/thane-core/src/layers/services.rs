@@ -105,6 +105,12 @@ impl Services {
         self.view.clone()
     }
 
+    /// Lowers the limit on all members' records, which a test could not reach.
+    #[doc(hidden)]
+    pub const fn limit_bytes(&mut self, bytes_max: usize) {
+        self.replica.lower_limit = Some(bytes_max);
+    }
+
     /// A copy of the replica in memory.
     #[doc(hidden)]
     pub fn memory(&self) -> Memory {
@@ -171,6 +177,12 @@ impl Replica {
         let mut verdict = self.judge.verdict();
         if self.follow_inherited(cx, contents) && !view.freshness(cx.now()).is_loaded() {
             verdict = Verdict::Loading;
+        }
+        // A replica that drops changes is not current, however well it is connected.
+        let is_full = contents.bytes() > self.bytes_max();
+        self.full_since = is_full.then(|| self.full_since.unwrap_or(cx.now()));
+        if let (Verdict::Current, Some(since)) = (verdict, self.full_since) {
+            verdict = Verdict::StaleSince(since);
         }
         if verdict != Verdict::Loading {
             let is_incomplete =

@@ -302,7 +302,7 @@ async fn read(
     let part = |from: &str| ReadTopic {
         topic: topic.clone(),
         from: from.to_owned(),
-        portable: is_portable,
+        portable: Some(is_portable),
         ..ReadTopic::default()
     };
     let wait = request.duration("wait")?.unwrap_or_default();

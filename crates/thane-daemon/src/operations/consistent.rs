@@ -60,7 +60,7 @@ impl Operation for ReadConsistentKeys {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let parts = [part(&self.prefix, self.is_whole)];
-        let kv = cx.read_parts(&parts, self.consistency()).await?;
+        let kv = cx.read_keys(&parts, self.consistency()).await?;
         if self.is_whole {
             return Ok(kv.get_stale(&self.prefix).iter().map(key).collect());
         }
@@ -68,7 +68,7 @@ impl Operation for ReadConsistentKeys {
         let mut room = PAGE_BYTES;
         Ok(kv.read(|store| {
             let visible = store
-                .list(&self.prefix, after)
+                .cached_list(&self.prefix, after)
                 .filter(|pair| cx.principal.sees(Kind::Key, &pair.key));
             visible
                 .take(PAGE_KEYS_MAX)
@@ -105,7 +105,7 @@ impl Operation for ListConsistentKeys<'_> {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let parts = [Part::Prefix(self.prefix.into())];
-        let kv = cx.read_parts(&parts, self.consistency).await?;
+        let kv = cx.read_keys(&parts, self.consistency).await?;
         let pairs = kv.pairs(self.prefix).into_pairs();
         let principal = cx.principal.clone();
         Ok(Box::new(

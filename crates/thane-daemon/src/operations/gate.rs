@@ -410,6 +410,20 @@ impl<'a> Context<'a> {
         Ok(self.node().consistent_parts(parts, usage).await?)
     }
 
+    /// Like [`Context::read_parts`], for keys that the caller filters by the principal's rules. See
+    /// [`Node::readable_keys`].
+    pub(super) async fn read_keys(
+        &self,
+        parts: &[Part],
+        consistency: Consistency,
+    ) -> Result<ConsistentKv, Error> {
+        let usage = Usage::read(consistency == Consistency::Local);
+        Ok(self
+            .node()
+            .readable_keys(parts, self.principal, usage)
+            .await?)
+    }
+
     /// Like [`Context::consistent_kv`], for a topic.
     pub(super) fn topic(&self, name: &str) -> Topic {
         self.node().topic(name).with_ticket(self.ticket.clone())

@@ -186,7 +186,8 @@ impl Operation for ReadTopic {
             topic.catch_up().await?;
         }
         // A client that sent a cursor with a version vector can also parse such cursors.
-        let is_portable = self.portable || from.as_ref().is_err_and(|cursor| cursor.read.is_some());
+        let has_vector = from.as_ref().is_err_and(|cursor| cursor.read.is_some());
+        let is_portable = self.portable != Some(false) || has_vector;
         let mut messages = match from {
             Ok(from) => topic.reader(from),
             Err(cursor) => {

@@ -9,12 +9,16 @@ mod sessions;
 pub(super) mod status;
 mod transactions;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use thane::Freshness;
-use thane::consistent::{ConsistentError, ConsistentKv, ConsistentStore, Part, Scope, Usage, Why};
+use thane::access::Principal;
+use thane::consistent::{
+    ConsistentError, ConsistentKv, ConsistentStore, NamesQuery, Part, Scope, Usage, Why,
+};
 use tokio::time::{Instant, sleep_until};
 
 pub(super) use self::sessions::{ensure_session_names_node, watch_checks};
@@ -101,22 +105,70 @@ impl Mode {
     }
 }
 
+/// Where a read finds its keys or sessions.
+#[derive(Debug, Clone, Copy)]
+enum Source<'a> {
+    /// In this part of the replica, as far as the principal may read it.
+    Replica(&'a Part, &'a Principal),
+    /// At a voter, which lists their names.
+    Voter(&'a NamesQuery, &'a Principal),
+}
+
+impl Source<'_> {
+    async fn open(
+        self,
+        api: &Api,
+        is_blocking: bool,
+        usage: Usage,
+    ) -> Result<ConsistentKv, ApiError> {
+        match self {
+            Self::Replica(part, principal) => {
+                let opening =
+                    api.node()
+                        .readable_keys(std::slice::from_ref(part), principal, usage);
+                opening.await.map_err(undecided)
+            }
+            Self::Voter(query, _) => {
+                let changes = is_blocking.then(|| Part::Changes(Arc::clone(&query.prefix)));
+                keys_of(api, changes.as_slice(), usage).await
+            }
+        }
+    }
+
+    /// The revision of the last change in the scope.
+    async fn changed(
+        self,
+        kv: &ConsistentKv,
+        scope: &Scope,
+        usage: Usage,
+    ) -> Result<u64, ApiError> {
+        match self {
+            Self::Replica(..) => Ok(kv.read_scope(scope, |_| ()).1),
+            Self::Voter(query, principal) => {
+                let index = Box::pin(kv.index_of_names(query, principal, usage));
+                index.await.map_err(undecided)
+            }
+        }
+    }
+}
+
 /// Responds to a read immediately, or once something in its scope has changed after the client's
 /// index.
 ///
 /// The index of a response is the revision of the last change in its scope, as Patroni expects. A
 /// blocking query that is not `stale` fails when the agent loses the leader, because that is how
-/// Consul's clients learn that their lock may be gone. `part` is what the read needs of the scope.
+/// Consul's clients learn that their lock may be gone.
 async fn respond<F: Future<Output = Result<Answer, ApiError>>>(
     api: &Api,
     params: &Params,
-    (scope, part): (Scope, Part),
+    scope: &Scope,
+    source: Source<'_>,
     read: impl FnOnce(ConsistentKv) -> F + Send,
 ) -> Reply {
     let known = blocking::known_index(params)?;
     let mode = Mode::read(params)?;
     let until = Instant::now() + with_spread(blocking::wait(params)?);
-    let kv = keys_of(api, &[part], mode.usage()).await?;
+    let kv = source.open(api, known > 0, mode.usage()).await?;
     let mut changes = (known > 0).then(|| kv.changes(scope.clone()));
     let mut is_confirmed = false;
     loop {
@@ -133,10 +185,11 @@ async fn respond<F: Future<Output = Result<Answer, ApiError>>>(
                     && kv.catch_up().await.is_ok()
                     && is_ahead());
         let is_over = changes.is_none() || Instant::now() >= until;
-        let (is_lost, changed) = if known > 0 {
-            kv.read_scope(&scope, |store| store.skips(known))
+        let is_lost = known > 0 && kv.read(|store| store.skips(known));
+        let changed = if known > 0 {
+            source.changed(&kv, scope, mode.usage()).await?
         } else {
-            (false, 0)
+            0
         };
         // After a restore, the current data can be older than the client's data. Clients start over
         // when an index decreases.

@@ -131,7 +131,7 @@ impl<'a> Need<'a> {
         }
     }
 
-    pub(super) fn is_met_by(&self, rules: &Rules) -> bool {
+    pub(crate) fn is_met_by(&self, rules: &Rules) -> bool {
         let name = self.name();
         match self.demand {
             Demand::Name(Kind::Key, level) => rules.allows(Kind::Key, ruling_key(name), level),
@@ -169,7 +169,7 @@ impl fmt::Display for Need<'_> {
 
 /// Returns the key whose rule applies: flags and set-aside values are as confidential as the key
 /// that they belong to.
-fn ruling_key(key: &str) -> &str {
+pub(super) fn ruling_key(key: &str) -> &str {
     let key = key.strip_prefix(SET_ASIDE_PREFIX).unwrap_or(key);
     key.strip_prefix(FLAGS_PREFIX).unwrap_or(key)
 }

@@ -162,7 +162,7 @@ impl Principal {
             .map_or(&Identity::Root, |this| &this.identity)
     }
 
-    fn rules(&self) -> Option<&Rules> {
+    pub(super) fn rules(&self) -> Option<&Rules> {
         self.client.as_ref()?.rules.as_deref()
     }
 

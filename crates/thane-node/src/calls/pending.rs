@@ -77,12 +77,6 @@ impl Pending<'_> {
         }
     }
 
-    /// Whether a large message has moved on the call's connection since the call began.
-    pub(crate) async fn is_behind_transfer(&self) -> bool {
-        let (waited, patience) = self.examine().await;
-        patience.moved.is_some_and(|stall| stall < waited)
-    }
-
     async fn examine(&self) -> (Duration, Patience) {
         let waited = self.began.elapsed();
         (waited, self.node.patience(&self.member, self.line).await)

@@ -45,6 +45,8 @@ impl Deletions {
     }
 
     pub(super) fn record(&mut self, key: &Arc<str>, revision: u64) {
+        // A partial replica records upper bounds, which may arrive in any order.
+        let revision = revision.max(self.keys.get(key).copied().unwrap_or(0));
         self.keys.insert(Arc::clone(key), revision);
         self.oldest_first.push_back((Arc::clone(key), revision));
         if self.oldest_first.len() <= KEYS_MAX {
@@ -63,6 +65,9 @@ impl Deletions {
 
     /// Records the deletion of all keys with a prefix.
     pub(super) fn record_tree(&mut self, prefix: &str, revision: u64) {
+        let revision = self
+            .under(prefix)
+            .fold(revision, |last, (_, at)| last.max(*at));
         self.keys.retain(|key, _| !key.starts_with(prefix));
         self.forget(prefix, revision);
     }

@@ -1,6 +1,7 @@
 //! Connects a node to its [`View`], which starts on first use.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, RwLock, Weak};
 use std::time::Duration;
@@ -24,6 +25,9 @@ use crate::topics::authority::service;
 
 /// Longer than any of the view's timeouts, because the view cancels its own calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(600);
+/// A partial replica takes at most this share (1/n) of the memory limit. A response that lists its keys
+/// takes up to twice as much again.
+const MEMORY_SHARE: u64 = 4;
 
 /// The consistent keys of one node.
 #[derive(Debug)]
@@ -120,6 +124,26 @@ impl Node {
         view.map_or(Some(Vec::new()), |view| view.follower().parts())
     }
 
+    /// The memory that this node's voter uses to remember the parts of other members, and its limit.
+    #[doc(hidden)]
+    pub fn subscribed_bytes(&self) -> Option<(usize, usize)> {
+        let local = self.feature::<Replicas>().view()?.follower().local()?;
+        Some(local.subscribed_bytes())
+    }
+
+    /// The voter that this node's partial replica follows, if it has reached that limit.
+    #[doc(hidden)]
+    pub fn voter_without_room(&self) -> Option<String> {
+        let follower = self.feature::<Replicas>().view()?.follower();
+        follower.full_source().map(str::to_owned)
+    }
+
+    /// Whether this node's replica is partial, and stays so when clients use it.
+    pub(super) fn has_partial_replica(&self) -> bool {
+        let replicas = self.feature::<Replicas>();
+        replicas.is_partial() && !replicas.view().is_some_and(View::is_full)
+    }
+
     /// Like [`Node::load_consistent_keys`], for a voter that applies its log to this replica.
     #[doc(hidden)]
     pub fn mirror_consistent_keys(&self, replica: &Replica) {
@@ -207,16 +231,15 @@ impl Node {
         self.feature::<Replicas>().view()?.source()
     }
 
-    /// See [`View::partial_source`].
-    pub(crate) fn partial_source(&self) -> Option<String> {
-        self.feature::<Replicas>().view()?.partial_source()
-    }
-
     pub(super) fn view(&self) -> &View {
         self.feature::<Replicas>().view.get_or_init(|| {
             let view = View::partial(self.name(), self.feature::<Replicas>().started);
             view.follower().displaced = self.feature::<Replicas>().displaced.clone();
             view.follower().last_write = self.last_write(0);
+            if let Some(limit) = crate::memory::limit(Path::new("/")) {
+                let bytes = usize::try_from(limit / MEMORY_SHARE).unwrap_or(usize::MAX);
+                view.follower().limit_memory(bytes);
+            }
             let replica = view.clone();
             self.track_highest_revision(move || replica.highest_revision());
             let link = NodeLink(Arc::downgrade(&self.inner), self.inner.hub.marks());

@@ -267,6 +267,10 @@ impl Follower {
         self.load_all();
     }
 
+    pub(super) fn local(&self) -> Option<Replica> {
+        self.local.upgrade()
+    }
+
     fn follows_local_voter(&self) -> bool {
         self.source.as_ref() == Some(&self.name)
     }
@@ -659,6 +663,7 @@ impl Follower {
             last_write: self.last_write.get(),
             applies_large: true,
             applies_capacity: true,
+            applies_skipping: true,
             can_share: self.can_share(),
             ..Hints::default()
         }
@@ -674,10 +679,11 @@ impl Follower {
             || hints.accepts_stale;
         let mut wait = self.poll_wait;
         if let Holding::Partial(subscriptions) = &mut self.holding {
-            let mut wanted = subscriptions.request(now);
-            wanted.reader = thane_wire::gossip::digest(self.name.as_bytes()) >> 32;
-            wanted.revision = self.wanted_revision;
-            hints.wanted = Some(wanted);
+            subscriptions.request(self.source.as_deref().unwrap_or_default(), &mut hints, now);
+            if let Some(wanted) = &mut hints.wanted {
+                wanted.reader = thane_wire::gossip::digest(self.name.as_bytes()) >> 32;
+                wanted.revision = wanted.revision.max(self.wanted_revision);
+            }
             position = subscriptions.position();
             is_due |= subscriptions.is_urgent();
             if is_due {

@@ -1,5 +1,6 @@
 //! Reads and writes of consistent keys.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +12,8 @@ use thane_core::{CommandError, Freshness};
 
 use super::follow::Replicas;
 use super::partial::Hold;
-use super::unchanged::{self, Reduced};
 use super::versioned_deletes;
-use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope, Usage, handover, writes};
+use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope, Usage, handover};
 use crate::node::Node;
 use crate::topics::Ticket;
 
@@ -39,6 +39,8 @@ pub struct ConsistentKv {
     ticket: Option<Ticket>,
     /// The parts that this handle may read, if the replica is partial.
     hold: Hold,
+    /// The prefixes of which it holds only these [readable](Node::readable_keys) parts.
+    narrowed: Option<Arc<BTreeMap<Arc<str>, Vec<Part>>>>,
 }
 
 impl Node {
@@ -99,7 +101,19 @@ impl ConsistentKv {
             node: node.clone(),
             ticket: None,
             hold,
+            narrowed: None,
         }
+    }
+
+    pub(super) fn narrowed_to(self, parts: BTreeMap<Arc<str>, Vec<Part>>) -> Self {
+        Self {
+            narrowed: Some(Arc::new(parts)),
+            ..self
+        }
+    }
+
+    fn readable_parts(&self, prefix: &str) -> Option<&[Part]> {
+        Some(self.narrowed.as_ref()?.get(prefix)?)
     }
 
     /// Returns a handle that also keeps the parts of another.
@@ -108,6 +122,7 @@ impl ConsistentKv {
             node: self.node.clone(),
             ticket: self.ticket.clone(),
             hold: other.hold.clone().and(&self.hold),
+            narrowed: self.narrowed.clone(),
         }
     }
 
@@ -205,7 +220,21 @@ impl ConsistentKv {
     /// Like [`ConsistentKv::list_stale`], but takes microseconds for any number of keys.
     #[doc(hidden)]
     pub fn pairs(&self, prefix: &str) -> Pairs {
-        self.read(|store| store.pairs_with(prefix))
+        self.read(|store| self.pairs_in(store, prefix))
+    }
+
+    /// Like [`ConsistentKv::pairs`], but also returns the revision of their last change.
+    #[doc(hidden)]
+    pub fn listing(&self, prefix: &str) -> (Pairs, u64) {
+        let scope = Scope::Prefix(prefix.to_owned());
+        self.read_scope(&scope, |store| self.pairs_in(store, prefix))
+    }
+
+    fn pairs_in(&self, store: &ConsistentStore, prefix: &str) -> Pairs {
+        match self.readable_parts(prefix) {
+            Some(_) => store.cached_pairs().with_prefix(prefix),
+            None => store.pairs_with(prefix),
+        }
     }
 
     /// Reads this member's replica at a single revision. The closure blocks updates, so keep it
@@ -238,6 +267,11 @@ impl ConsistentKv {
         scope: &Scope,
         read: impl FnOnce(&ConsistentStore) -> T,
     ) -> (T, u64) {
+        if let Scope::Prefix(prefix) = scope
+            && let Some(parts) = self.readable_parts(prefix)
+        {
+            return self.replica().read_parts(parts, read);
+        }
         self.replica().read_scope(scope, read)
     }
 
@@ -335,57 +369,25 @@ impl ConsistentKv {
                 why: Why::Invalid,
             }]));
         }
-        if self.read(|store| needs_keys(store, &steps)) {
-            // Boxed, so that the future of every write stays small.
-            return Box::pin(self.load_and_transact(steps, cas)).await;
-        }
-        self.transact_as_is(steps, cas).await
-    }
-
-    /// Loads the keys that the steps write into a partial replica, to find the values that do not
-    /// change. The transaction keeps its place meanwhile.
-    async fn load_and_transact(
-        &self,
-        steps: Vec<Step>,
-        cas: IdenticalCas,
-    ) -> Result<Vec<Pair>, ConsistentError> {
-        let in_place = self.clone().with_ticket(Some(self.ticket()));
-        let keys = unchanged::written_keys(&steps).cloned();
-        let parts: Vec<_> = keys.map(Part::Key).collect();
-        let kv = in_place.covering(&parts, Usage::Write).await?;
-        kv.transact_as_is(steps, cas).await
-    }
-
-    async fn transact_as_is(
-        &self,
-        steps: Vec<Step>,
-        cas: IdenticalCas,
-    ) -> Result<Vec<Pair>, ConsistentError> {
-        match self.read(|store| Reduced::of(store, &steps, cas)) {
-            Some(reduced) => self.decide_reduced(reduced, steps).await,
-            None => self.decide(Command::Transact(steps)).await,
-        }
+        self.decide_skipping(steps, cas).await
     }
 
     /// Like [`ConsistentKv::transact`], but the transaction takes its place in the order before
     /// this returns: it precedes later writes of this member, although its outcome has not been
     /// awaited yet. Many calls can thus share a round trip to the voters.
     ///
-    /// Returns `None`, and changes nothing, if the transaction is very large, would write a current
-    /// value again or deletes a key by its revision, or if the queue is full. Await the earlier calls, and then use
+    /// Returns `None`, and changes nothing, if the transaction is very large or deletes a key by its
+    /// revision, or if the queue is full. Await the earlier calls, and then use
     /// [`ConsistentKv::transact`].
     pub fn enqueue(
         &self,
         steps: &[Step],
     ) -> Option<impl Future<Output = Result<Vec<Pair>, ConsistentError>> + Send + use<>> {
-        let needs_more = |store: &ConsistentStore| {
-            needs_keys(store, steps) || Reduced::of(store, steps, IdenticalCas::Writes).is_some()
-        };
         let needs_checks = steps.iter().any(versioned_deletes::is_versioned);
-        if needs_checks || handover::forges_claim(steps) || self.read(needs_more) {
+        if needs_checks || handover::forges_claim(steps) {
             return None;
         }
-        self.try_decide(Command::Transact(steps.to_vec()))
+        self.try_decide(steps.to_vec())
     }
 
     /// Creates a session, which can hold locks until it ends. If it has a lease, the caller must
@@ -411,13 +413,6 @@ impl ConsistentKv {
     pub async fn end_session(&self, id: SessionId) -> Result<(), ConsistentError> {
         self.decide(Command::End(id)).await.map(drop)
     }
-}
-
-/// Whether a transaction must wait until a partial replica has loaded its keys. A release does not
-/// wait, because it would be lost if its caller gave up meanwhile.
-fn needs_keys(store: &ConsistentStore, steps: &[Step]) -> bool {
-    unchanged::written_keys(steps).any(|key| !store.covers_key(key))
-        && writes::released_by(steps, store).is_empty()
 }
 
 /// Builds a key under one of Thane's own prefixes.

@@ -1,5 +1,7 @@
 //! Opens the consistent keys: starts to load what a request needs, and waits until it may be read.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use thane_core::consistent::Part;
@@ -8,6 +10,7 @@ use thane_core::{CommandError, Error};
 use super::follow::Replicas;
 use super::partial::{Hold, Linger};
 use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, View};
+use crate::access::Principal;
 use crate::member_watch::NOT_JOINED;
 use crate::node::Node;
 
@@ -59,6 +62,48 @@ impl Node {
         usage: Usage,
     ) -> Result<ConsistentKv, ConsistentError> {
         self.open_within(parts, usage, REPLICA_TIMEOUT).await
+    }
+
+    /// Like [`Node::consistent_parts`], but a partial replica loads only what this principal's rules allow
+    /// of each prefix. The caller must still filter the keys, and must not read those prefixes with the
+    /// methods of [`ConsistentStore`](super::ConsistentStore) that check the coverage.
+    #[doc(hidden)]
+    pub async fn readable_keys(
+        &self,
+        parts: &[Part],
+        principal: &Principal,
+        usage: Usage,
+    ) -> Result<ConsistentKv, ConsistentError> {
+        if !principal.is_restricted() || !self.has_partial_replica() {
+            return self.consistent_parts(parts, usage).await;
+        }
+        let mut narrowed = BTreeMap::new();
+        let mut needed = Vec::new();
+        for part in parts {
+            let Part::Prefix(prefix) = part else {
+                needed.push(part.clone());
+                continue;
+            };
+            let readable = principal.readable_parts(prefix);
+            needed.extend_from_slice(&readable);
+            if readable != std::slice::from_ref(part) {
+                principal.note_hidden();
+                narrowed.insert(Arc::clone(prefix), readable);
+            }
+        }
+        let kv = self.consistent_parts(&needed, usage).await?;
+        Ok(kv.narrowed_to(narrowed))
+    }
+
+    /// Whether [`Node::readable_keys`] would have to load keys for this prefix.
+    #[doc(hidden)]
+    pub fn lacks_readable_keys(&self, prefix: &str, principal: &Principal) -> bool {
+        if !self.has_partial_replica() {
+            return false;
+        }
+        let parts = principal.readable_parts(prefix);
+        let view = self.feature::<Replicas>().view();
+        !parts.is_empty() && !view.is_some_and(|view| view.covers(&parts))
     }
 
     /// Like [`Node::consistent_parts`], but does not wait. The caller must check what the replica
@@ -134,6 +179,10 @@ impl Node {
             () = self.wait_for_parts(parts, usage, limit) => {}
             () = self.outage(), if usage != Usage::StaleRead => {}
         }
+        let oversized = view.follower().oversized(parts);
+        if let Some(oversized) = oversized {
+            return Err(self.layer_error(oversized.into()).into());
+        }
         if view.covers(parts) {
             return Ok(ConsistentKv::new(self, hold));
         }
@@ -146,7 +195,7 @@ impl Node {
         let wait = async {
             view.hurry();
             let mut has_progressed = true;
-            while has_progressed && !view.covers(parts) && !view.is_stopped() {
+            while has_progressed && !view.is_settled(parts) && !view.is_stopped() {
                 if usage == Usage::StaleRead {
                     view.accept_stale();
                 }

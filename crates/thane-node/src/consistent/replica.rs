@@ -1,25 +1,27 @@
 //! A replica of the consistent keys on this member.
 
+mod serving;
+
 use std::collections::VecDeque;
-use std::sync::{Arc, RwLock, Weak};
-use std::task::Poll;
+use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::time::Duration;
 
 use thane_core::consistent::limits::LARGE_STEPS_MAX;
 use thane_core::consistent::{
-    Applied, Command, ConsistentStore, Coverage, DeletedTree, Outcome, Position, SessionId,
+    Applied, Command, ConsistentStore, Coverage, DeletedTree, Outcome, Part, Position, SessionId,
+    Skipped,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use self::serving::{PartialPoll, PrefixSnapshot};
 use super::deletions::Deletions;
 use super::ended::{ENDED_MAX, EndedSession, ended_by};
-use super::partial::{Excerpt, Source, Update};
+use super::partial::{Subscribers, Touched, Update};
 use super::scopes::{Changes, Scope, Scopes};
 use crate::steps;
-use crate::sync::{read_lock, write_lock};
+use crate::sync::{lock, read_lock, write_lock};
 use crate::topics::authority::Decided;
-use crate::topics::authority::Wanted;
 
 /// Maximum number of recent commands retained for followers, along with their outcomes for waiting
 /// writers.
@@ -71,6 +73,9 @@ struct Shared {
     contents: RwLock<Arc<RwLock<Contents>>>,
     revision: watch::Sender<u64>,
     scopes: Scopes,
+    /// The partial replicas that follow this one. It changes only while the contents are locked, so that
+    /// an excerpt never misses a change.
+    subscribers: Mutex<Subscribers>,
 }
 
 impl Shared {
@@ -91,6 +96,7 @@ struct Change {
     trees: Vec<DeletedTree>,
     /// The sessions that were opened or have ended.
     sessions: Vec<SessionId>,
+    renewed: Vec<SessionId>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -124,6 +130,7 @@ struct Contents {
 struct Recent {
     decided: Decided,
     outcome: Outcome,
+    skipped: Skipped,
     /// The position after this command.
     position: Position,
 }
@@ -183,6 +190,7 @@ impl Contents {
             outcome,
             changed,
             has_new_sessions,
+            skipped,
         } = self
             .store
             .apply_in_bulk(*revision, *time, command, &mut change.trees);
@@ -200,6 +208,7 @@ impl Contents {
             self.sessions_changed = *revision;
             change.sessions.extend(session_of(command));
         }
+        change.renewed.extend(Command::renewal_in(command));
         self.recent_bytes += decided.command.len();
         self.recent_pairs += pairs_of(&outcome);
         let position = self.store.position();
@@ -207,6 +216,7 @@ impl Contents {
         self.recent.push_back(Recent {
             decided,
             outcome,
+            skipped,
             position,
         });
         self.retains_until.take_if(|until| *until < Instant::now());
@@ -276,23 +286,26 @@ impl Contents {
     /// The revision of the last change in a scope. It may be too high if a deletion has been
     /// forgotten.
     fn changed(&self, scope: &Scope) -> u64 {
-        let coverage = self.store.coverage();
         match scope {
-            Scope::Key(key) => {
-                if let Some(pair) = self.store.get(key) {
-                    return pair.modified;
-                }
-                let before_loading = coverage.and_then(|it| it.of_key(key));
-                self.deleted.of_key(key).max(before_loading.unwrap_or(0))
-            }
-            Scope::Prefix(prefix) => {
-                let before_loading = coverage.and_then(|it| it.of_prefix(prefix));
-                let deleted = self.deleted.of_prefix(prefix);
-                let modified = self.store.pairs_with(prefix).modified();
-                modified.max(deleted).max(before_loading.unwrap_or(0))
-            }
+            Scope::Key(key) => self.changed_key(key),
+            Scope::Prefix(prefix) => self.changed_prefix(prefix),
             Scope::Sessions => self.sessions_changed,
         }
+    }
+
+    fn changed_key(&self, key: &str) -> u64 {
+        if let Some(pair) = self.store.get(key) {
+            return pair.modified;
+        }
+        let before_loading = self.store.coverage().and_then(|it| it.of_key(key));
+        self.deleted.of_key(key).max(before_loading.unwrap_or(0))
+    }
+
+    fn changed_prefix(&self, prefix: &str) -> u64 {
+        let before_loading = self.store.coverage().and_then(|it| it.of_prefix(prefix));
+        let deleted = self.deleted.of_prefix(prefix);
+        let modified = self.store.pairs_with(prefix).modified();
+        modified.max(deleted).max(before_loading.unwrap_or(0))
     }
 }
 
@@ -307,6 +320,7 @@ impl Replica {
         let replacement = {
             let mut contents = write_lock(&current);
             contents.mirror = Weak::new();
+            lock(&self.0.subscribers).clear();
             replacement(&contents)
         };
         free_contents(std::mem::replace(
@@ -381,6 +395,13 @@ impl Replica {
         contents.time = time.map(|time| (time, Instant::now()));
         let last = contents.store.revision();
         let mirror = contents.mirror.upgrade();
+        let touched = Touched {
+            keys: &change.keys,
+            trees: &change.trees,
+            sessions: &change.sessions,
+            renewed: &change.renewed,
+        };
+        lock(&self.0.subscribers).record(&contents.store, touched);
         drop(contents);
         for replica in mirror.iter().chain([&self.0]) {
             replica.notify(&change, last);
@@ -416,7 +437,7 @@ impl Replica {
     }
 
     /// Replaces the store of a partial replica.
-    pub(super) fn publish(&self, store: ConsistentStore, update: Update, now: Instant) {
+    pub(super) fn publish(&self, mut store: ConsistentStore, update: Update, now: Instant) {
         let revision = store.revision();
         let current = read_lock(&self.0.contents);
         let mut contents = write_lock(&current);
@@ -424,6 +445,14 @@ impl Replica {
             // These revisions belong to the lost history.
             contents.deleted = Deletions::default();
         }
+        let mut coverage = contents.store.take_coverage();
+        for (part, deleted_until) in &update.coverage {
+            match deleted_until {
+                Some(revision) => Arc::make_mut(&mut coverage).insert(part, *revision),
+                None => Arc::make_mut(&mut coverage).remove(part),
+            }
+        }
+        store.set_coverage(coverage);
         let former = std::mem::replace(&mut contents.store, store);
         for (key, revision) in &update.deleted {
             contents.deleted.record(key, *revision);
@@ -471,35 +500,6 @@ impl Replica {
         self.0.revision.send_replace(self.revision());
     }
 
-    /// Responds to the poll of a partial replica at this position.
-    pub fn excerpt(&self, position: Position, wanted: &Wanted) -> Excerpt {
-        self.contents(|contents| {
-            let source = Source {
-                store: &contents.store,
-                deleted: &contents.deleted,
-                installed: contents.installed,
-                expired: &contents.expired,
-                outcome: &|revision| contents.outcome(revision),
-                time: contents.leader_time(),
-                sessions_changed: contents.sessions_changed,
-            };
-            source.cut(position, wanted)
-        })
-    }
-
-    /// Subscribes to the wanted parts. The future completes when one of them changes.
-    pub fn change_in(&self, wanted: &Wanted) -> impl Future<Output = ()> + use<> {
-        let scopes = &self.0.scopes;
-        let subscriptions = wanted.parts().filter_map(|part| scopes.subscribe_to(part));
-        let mut changes: Vec<_> = subscriptions
-            .map(|mut changes| Box::pin(async move { changes.next().await }))
-            .collect();
-        std::future::poll_fn(move |context| {
-            let mut polls = changes.iter_mut().map(|it| it.as_mut().poll(context));
-            polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
-        })
-    }
-
     /// Reads the store at a single revision. The closure blocks updates, so keep it short.
     pub fn read<T>(&self, read: impl FnOnce(&ConsistentStore) -> T) -> T {
         self.contents(|contents| read(&contents.store))
@@ -523,6 +523,27 @@ impl Replica {
         self.contents(|contents| (read(&contents.store), contents.changed(scope)))
     }
 
+    /// Like [`Replica::read_scope`], for the keys of these parts.
+    pub(super) fn read_parts<T>(
+        &self,
+        parts: &[Part],
+        read: impl FnOnce(&ConsistentStore) -> T,
+    ) -> (T, u64) {
+        self.contents(|contents| {
+            let changed = parts.iter().map(|part| match part {
+                Part::Key(key) => contents.changed_key(key),
+                Part::Prefix(prefix) => contents.changed_prefix(prefix),
+                _ => 0,
+            });
+            (read(&contents.store), changed.max().unwrap_or(0))
+        })
+    }
+
+    /// A revision at or after the last deletion under a prefix that this replica has seen.
+    pub(super) fn deleted_until(&self, prefix: &str) -> u64 {
+        self.contents(|contents| contents.deleted.of_prefix(prefix))
+    }
+
     pub(super) fn take_ended_sessions(&self) -> Vec<EndedSession> {
         std::mem::take(&mut write_lock(&read_lock(&self.0.contents)).ended)
     }
@@ -541,6 +562,27 @@ impl Replica {
     /// caller needs a snapshot, because some commands were discarded or the position belongs to a
     /// lost part of the history.
     pub fn commands_after(&self, position: Position, bytes_max: usize) -> Option<Vec<Decided>> {
+        self.recent_after(position, bytes_max, |recent| recent.decided.clone())
+    }
+
+    /// Like [`Replica::commands_after`], for a replica of 0.1.4, which cannot skip unchanged values.
+    pub fn plain_commands_after(
+        &self,
+        position: Position,
+        bytes_max: usize,
+    ) -> Option<Vec<Decided>> {
+        self.recent_after(position, bytes_max, |it| Decided {
+            command: Command::without_skipping(&it.decided.command, &it.outcome, it.skipped),
+            ..it.decided
+        })
+    }
+
+    fn recent_after(
+        &self,
+        position: Position,
+        bytes_max: usize,
+        convert: fn(&Recent) -> Decided,
+    ) -> Option<Vec<Decided>> {
         self.contents(|contents| {
             if position.revision < contents.before.revision || !contents.store.includes(position) {
                 return None;
@@ -549,16 +591,12 @@ impl Replica {
                 .recent
                 .partition_point(|recent| recent.decided.revision <= position.revision);
             let mut room = bytes_max;
-            let next = contents
-                .recent
-                .range(begin..)
-                .map(|it| &it.decided)
-                .take_while(|decided| {
-                    let has_room = room > 0;
-                    room = room.saturating_sub(decided.command.len() + 32);
-                    has_room
-                });
-            Some(next.cloned().collect())
+            let next = contents.recent.range(begin..).take_while(|recent| {
+                let has_room = room > 0;
+                room = room.saturating_sub(recent.decided.command.len() + 32);
+                has_room
+            });
+            Some(next.map(convert).collect())
         })
     }
 
@@ -590,7 +628,21 @@ impl Replica {
     /// The outcome of a recent command, or `None` if the command was discarded or arrived as part
     /// of a snapshot.
     pub fn outcome(&self, revision: u64) -> Option<Outcome> {
-        self.contents(|contents| contents.outcome(revision).cloned())
+        self.outcome_if(revision, |_| true)
+    }
+
+    /// Like [`Replica::outcome`], but copies only an outcome that is wanted.
+    pub(crate) fn outcome_if(
+        &self,
+        revision: u64,
+        is_wanted: impl FnOnce(&Outcome) -> bool,
+    ) -> Option<Outcome> {
+        self.contents(|contents| {
+            contents
+                .outcome(revision)
+                .filter(|it| is_wanted(it))
+                .cloned()
+        })
     }
 }
 

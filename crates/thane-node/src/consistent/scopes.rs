@@ -42,8 +42,6 @@ struct Index {
     /// Prefixes by their length, so that a key needs one lookup per length.
     prefixes: BTreeMap<usize, Watchers>,
     sessions: watch::Sender<()>,
-    /// The watchers of single sessions.
-    by_session: BTreeMap<SessionId, watch::Sender<()>>,
     /// The number of new subscriptions until the next sweep, which removes the scopes that are no
     /// longer watched.
     until_sweep: usize,
@@ -60,9 +58,7 @@ impl Index {
             remaining += watchers.len();
         }
         self.prefixes.retain(|_, watchers| !watchers.is_empty());
-        self.by_session
-            .retain(|_, sender| sender.receiver_count() > 0);
-        self.until_sweep = (remaining + self.by_session.len()).max(SWEEP_INTERVAL_MIN);
+        self.until_sweep = remaining.max(SWEEP_INTERVAL_MIN);
     }
 
     fn count_subscription(&mut self) {
@@ -90,24 +86,6 @@ impl Scopes {
         })
     }
 
-    /// Like [`Scopes::subscribe`], for any part that can change. A part with sessions changes when
-    /// one is opened or ends.
-    pub(super) fn subscribe_to(&self, part: &Part) -> Option<Changes> {
-        Some(self.subscribe(match part {
-            Part::Summary => return None,
-            Part::Key(key) => Scope::Key(key.to_string()),
-            Part::Prefix(prefix) => Scope::Prefix(prefix.to_string()),
-            Part::SessionsOf(_) | Part::Sessions => Scope::Sessions,
-            Part::Session(id) => {
-                let mut index = lock(&self.0);
-                index.count_subscription();
-                return Some(Changes(
-                    index.by_session.entry(*id).or_default().subscribe(),
-                ));
-            }
-        }))
-    }
-
     /// Reports the keys that have changed, and the sessions that were opened or have ended.
     pub(super) fn changed(&self, keys: &[impl AsRef<str>], sessions: &[SessionId]) {
         if keys.is_empty() && sessions.is_empty() {
@@ -116,9 +94,6 @@ impl Scopes {
         let index = lock(&self.0);
         if !sessions.is_empty() {
             index.sessions.send_replace(());
-        }
-        for sender in sessions.iter().filter_map(|id| index.by_session.get(id)) {
-            sender.send_replace(());
         }
         for sender in keys.iter().filter_map(|key| index.keys.get(key.as_ref())) {
             sender.send_replace(());
@@ -152,8 +127,7 @@ impl Scopes {
     pub(super) fn all_changed(&self) {
         let index = lock(&self.0);
         let watchers = index.prefixes.values().chain([&index.keys]);
-        let of_sessions = index.by_session.values().chain([&index.sessions]);
-        for sender in watchers.flat_map(Watchers::values).chain(of_sessions) {
+        for sender in watchers.flat_map(Watchers::values).chain([&index.sessions]) {
             sender.send_replace(());
         }
     }

@@ -153,7 +153,13 @@ impl View {
         self.follower().covers(parts)
     }
 
-    /// Waits until [`View::covers`] is true, a part has loaded further, or the member has stopped.
+    /// Whether these parts have loaded, or will not load.
+    pub(super) fn is_settled(&self, parts: &[Part]) -> bool {
+        let follower = self.follower();
+        follower.covers(parts) || follower.oversized(parts).is_some()
+    }
+
+    /// Waits until [`View::is_settled`] is true, a part has loaded further, or the member has stopped.
     /// With `ends_if_refused`, it also returns if the voters are too old to serve consistent keys.
     pub(super) async fn progresses(&self, parts: &[Part], ends_if_refused: bool) {
         let mut phase = self.0.phase.subscribe();
@@ -161,7 +167,7 @@ impl View {
         loop {
             let current = *phase.borrow_and_update();
             let is_refused = ends_if_refused && current == Phase::Refused;
-            if is_refused || current == Phase::Stopped || self.covers(parts) {
+            if is_refused || current == Phase::Stopped || self.is_settled(parts) {
                 return;
             }
             tokio::select! {
@@ -172,9 +178,9 @@ impl View {
         }
     }
 
-    /// Waits until [`View::covers`] is true, or the member has stopped.
+    /// Waits until these parts have loaded or turned out to be too large, or the member has stopped.
     pub async fn covered(&self, parts: &[Part]) {
-        while !self.covers(parts) && !self.is_stopped() {
+        while !self.is_settled(parts) && !self.is_stopped() {
             self.progresses(parts, false).await;
         }
     }
@@ -222,11 +228,6 @@ impl View {
     /// Returns the voter that the replica polls.
     pub(crate) fn source(&self) -> Option<String> {
         self.follower().source().map(str::to_owned)
-    }
-
-    /// Like `source`, but only for a partial replica.
-    pub fn partial_source(&self) -> Option<String> {
-        self.follower().partial_source().map(str::to_owned)
     }
 
     /// Returns the highest revision that this member has seen, even if the voters have lost it
@@ -315,6 +316,16 @@ impl View {
             () = self.0.replica.reaches(revision) => {}
             _ = abandoned.wait_for(|abandoned| *abandoned >= revision) => {}
         }
+    }
+
+    /// Makes sure that no later read of these parts shows a state before this revision. It waits only if
+    /// the replica holds any of them, and returns false if that [fails](View::reaches).
+    pub(super) async fn show(&self, parts: &[Part], revision: u64) -> bool {
+        if !self.follower().note_seen(parts, revision) {
+            return true;
+        }
+        self.reaches(revision).await;
+        self.0.replica.revision() >= revision
     }
 
     /// Waits until the replica shows a command that the voters have acknowledged, and returns its

@@ -4,19 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane_core::CommandError;
-use thane_core::consistent::{Check, Command, ConsistentStore, Outcome, Pair, SessionId, Step};
+use thane_core::consistent::{
+    Check, Command, ConsistentStore, Outcome, Pair, Part, SessionId, Step,
+};
 
-use super::unchanged::Reduced;
-use super::{ConsistentError, ConsistentKv, handover};
-use crate::topics::orderer::line::Turn;
-use crate::topics::orderer::{KeysWrite, Patience, fits_one_batch};
-use crate::topics::{IfOvertaken, Ticket};
-
-/// How long later writes wait for the replica to show the result of a committed check. A replica
-/// that takes longer is far behind, and may take minutes.
-const CHECK_RESULT_WAIT: Duration = Duration::from_secs(1);
+use super::{ConsistentError, ConsistentKv, IdenticalCas, handover};
+use crate::topics::Ticket;
+use crate::topics::orderer::{Committed, KeysWrite, Patience, fits_one_batch};
 
 type Decided = Result<Vec<Pair>, ConsistentError>;
+
+/// A command that is ready to be sent.
+struct Prepared {
+    write: KeysWrite,
+    /// The parts that it reads or may change, if the replica is partial.
+    parts: Vec<Part>,
+}
 
 impl ConsistentKv {
     /// Submits a command, and waits for its outcome.
@@ -27,23 +30,32 @@ impl ConsistentKv {
     /// Like [`ConsistentKv::decide`], but the command may wait this long for another write to share
     /// its log entry.
     pub(super) async fn decide_with_slack(&self, command: Command, slack: Duration) -> Decided {
-        let write = KeysWrite {
-            slack,
-            ..self.prepare(command)
-        };
-        let ticket = self.ticket();
-        wait_for_room(&ticket, &write).await?;
-        let revision = self.node().decide(&ticket, write)?;
-        self.outcome(revision.await?).await
+        let mut prepared = self.prepare(command, None);
+        prepared.write.slack = slack;
+        self.submit(prepared).await
     }
 
-    /// Like [`ConsistentKv::decide`], but queues the command before it returns. Returns `None` if
-    /// that is not possible.
+    /// Like [`ConsistentKv::decide`], for a transaction whose writes of unchanged values are skipped.
+    pub(super) async fn decide_skipping(&self, steps: Vec<Step>, cas: IdenticalCas) -> Decided {
+        let prepared = self.prepare(Command::Transact(steps), Some(cas));
+        self.submit(prepared).await
+    }
+
+    async fn submit(&self, Prepared { write, parts }: Prepared) -> Decided {
+        let ticket = self.ticket();
+        wait_for_room(&ticket, &write).await?;
+        let committed = self.node().decide(&ticket, write)?;
+        self.outcome(committed.await?, &parts).await
+    }
+
+    /// Like [`ConsistentKv::decide_skipping`], but queues the transaction before it returns. Returns
+    /// `None` if that is not possible.
     pub(super) fn try_decide(
         &self,
-        command: Command,
+        steps: Vec<Step>,
     ) -> Option<impl Future<Output = Decided> + Send + use<>> {
-        let mut write = self.prepare(command);
+        let command = Command::Transact(steps);
+        let Prepared { mut write, parts } = self.prepare(command, Some(IdenticalCas::Writes));
         if write.patience == Patience::Deadline {
             write.patience = Patience::Pipelined;
         }
@@ -51,94 +63,93 @@ impl ConsistentKv {
         if !fits_one_batch(&write.commands) || ticket.is_crowded() {
             return None;
         }
-        let revision = self.node().decide(&ticket, write).ok()?;
+        let committed = self.node().decide(&ticket, write).ok()?;
         let kv = self.clone();
-        Some(async move { kv.outcome(revision.await?).await })
-    }
-
-    /// Submits the reduced form of a transaction, or else the original, in one place of the order.
-    pub(super) async fn decide_reduced(&self, reduced: Reduced, original: Vec<Step>) -> Decided {
-        let original = self.prepare(Command::Transact(original));
-        let is_release = original.patience == Patience::Release;
-        let attempts = Box::pin(self.clone().try_both(self.ticket(), reduced, original));
-        if !is_release {
-            return attempts.await;
-        }
-
-        // The second attempt must be made even if the caller gives up.
-        let task = self.node().inner.runtime.spawn(attempts);
-        task.await.unwrap_or(Err(CommandError::Stopped.into()))
-    }
-
-    async fn try_both(self, ticket: Ticket, reduced: Reduced, original: KeysWrite) -> Decided {
-        let node = self.node();
-        let reduced_write = |turn| KeysWrite {
-            effect: Arc::clone(&original.effect),
-            turn,
-            ..self.prepare(Command::Transact(reduced.steps.clone()))
-        };
-        let first_turn = if reduced.changes_nothing() {
-            Turn::Probe
-        } else {
-            Turn::More
-        };
-        wait_for_room(&ticket, &original).await?;
-        let revision = node.decide(&ticket, reduced_write(first_turn))?.await?;
-
-        let mut outcome = std::pin::pin!(self.outcome(revision));
-        let prompt = node.within(CHECK_RESULT_WAIT, &mut outcome).await;
-        let outcome = if let Some(outcome) = prompt {
-            outcome
-        } else {
-            ticket.step_aside(IfOvertaken::Refuse);
-            outcome.await
-        };
-
-        match outcome {
-            Err(ConsistentError::Refused(_)) => {
-                let revision = node.decide(&ticket, original)?;
-                self.outcome(revision.await?).await
-            }
-            Ok(pairs) if first_turn == Turn::Probe => {
-                node.decide(&ticket, reduced_write(Turn::Confirm))?.await?;
-                Ok(reduced.results(pairs))
-            }
-            outcome => {
-                ticket.finish_write();
-                outcome.map(|pairs| reduced.results(pairs))
-            }
-        }
+        Some(async move { kv.outcome(committed.await?, &parts).await })
     }
 
     /// Encodes a command, followed by the [`handover`] of the lock that it frees.
-    fn prepare(&self, command: Command) -> KeysWrite {
-        let (handover, released) = self.replica().read_with_time(|store, time| {
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "a large value must be freed once it is encoded"
+    )]
+    fn prepare(&self, command: Command, skipping: Option<IdenticalCas>) -> Prepared {
+        let first = skipping.map_or_else(|| command.encode(), |cas| command.encode_skipping(cas));
+        self.replica().read_with_time(|store, time| {
             let handover = handover::after(&command, store, time);
-            (handover, releasing_sessions(&command, store))
-        });
-        let commands = [&command].into_iter().chain(&handover);
-        let patience = if released.is_empty() {
-            Patience::Deadline
-        } else {
-            Patience::Release
-        };
-        KeysWrite {
-            commands: commands.map(Command::encode).collect(),
-            effect: Arc::new(command),
-            turn: Turn::Last,
-            slack: Duration::ZERO,
-            patience,
-            released,
-        }
+            let released = releasing_sessions(&command, store);
+            let patience = if released.is_empty() {
+                Patience::Deadline
+            } else {
+                Patience::Release
+            };
+            let is_partial = store.coverage().is_some();
+            let write = KeysWrite {
+                commands: [first]
+                    .into_iter()
+                    .chain(handover.map(|it| it.encode()))
+                    .collect(),
+                only_reads: only_reads(&command),
+                wants_outcome: is_partial,
+                slack: Duration::ZERO,
+                patience,
+                released,
+            };
+            let parts = if is_partial {
+                parts_of(&command)
+            } else {
+                Vec::new()
+            };
+            Prepared { write, parts }
+        })
     }
 
-    pub(super) async fn outcome(&self, revision: u64) -> Decided {
-        match self.node().view().outcome(revision).await {
+    /// Returns the outcome of a command, once local reads of these parts show its effects.
+    async fn outcome(&self, committed: Committed, parts: &[Part]) -> Decided {
+        let view = self.node().view();
+        let outcome = match committed.outcome {
+            Some(outcome) => view
+                .show(parts, committed.revision)
+                .await
+                .then_some(outcome),
+            None => view.outcome(committed.revision).await,
+        };
+        match outcome {
             Some(Outcome::Done(pairs)) => Ok(pairs),
             Some(Outcome::Refused(refusals)) => Err(ConsistentError::Refused(refusals)),
             None => Err(ConsistentError::OutcomeUnknown),
         }
     }
+}
+
+fn only_reads(command: &Command) -> bool {
+    let reads = |step: &Step| matches!(step, Step::Get(_) | Step::GetTree(_) | Step::Check { .. });
+    matches!(command, Command::Transact(steps) if steps.iter().all(reads))
+}
+
+/// Returns the parts that a command reads or may change.
+fn parts_of(command: &Command) -> Vec<Part> {
+    let Command::Transact(steps) = command else {
+        // The end of a session changes whichever keys it holds, and every replica has this part.
+        return vec![Part::Summary];
+    };
+    let part = |step: &Step| match step {
+        Step::DeleteTree(prefix) | Step::GetTree(prefix) => Part::Prefix(Arc::clone(prefix)),
+        Step::Put { key, .. }
+        | Step::Acquire { key, .. }
+        | Step::Release { key, .. }
+        | Step::Delete { key, .. }
+        | Step::Get(key)
+        | Step::Check { key, .. } => Part::Key(Arc::clone(key)),
+    };
+    let changes_locks = |step: &Step| {
+        matches!(
+            step,
+            Step::Acquire { .. } | Step::Release { .. } | Step::DeleteTree(_)
+        )
+    };
+    let sessions = steps.iter().any(changes_locks).then_some(Part::Sessions);
+    steps.iter().map(part).chain(sessions).collect()
 }
 
 /// A release does not wait, because it would be lost if its caller gave up meanwhile.
@@ -161,7 +172,7 @@ fn releasing_sessions(command: &Command, store: &ConsistentStore) -> Vec<Session
 
 /// Like [`releasing_sessions`], for a transaction. A partial replica has the locks of the sessions
 /// that are renewed through its member, and those are the ones that matter.
-pub(super) fn released_by(steps: &[Step], store: &ConsistentStore) -> Vec<SessionId> {
+fn released_by(steps: &[Step], store: &ConsistentStore) -> Vec<SessionId> {
     let checked_holder = |deleted: &Arc<str>| {
         steps.iter().find_map(|step| match step {
             Step::Check {

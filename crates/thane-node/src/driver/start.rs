@@ -184,7 +184,8 @@ fn warn_of_openness(core: &RecordedNode) {
 /// spawning copies the future across the stack several times. Those stack pages would stay resident
 /// for the life of the thread.
 pub(super) async fn supervise(driver: Box<Driver>, ending: Ending) {
-    let stopped = match tokio::spawn(driver.run()).await {
+    let running = crate::task::pausable(Box::pin(driver.run()));
+    let stopped = match tokio::spawn(running).await {
         Ok((stopped, last)) => {
             // Only this task sets the value.
             _ = ending.last.set(last);

@@ -11,7 +11,7 @@ use super::disk::Disk;
 use super::links::Links;
 use super::sockets::{self, TcpListener, TcpStream, UdpSocket};
 use super::stream::Outlet;
-use super::{Network, Site, derive, thread};
+use super::{Network, Site, derive, pause, thread};
 use crate::sync::lock;
 
 pub(crate) struct Machine {
@@ -55,6 +55,7 @@ impl Machine {
 
     pub(super) async fn crash(&self) {
         self.is_crashed.store(true, Ordering::Relaxed);
+        pause::resume(self.addr.ip());
         if let Some(stop) = self.stop.get() {
             stop();
         }
@@ -81,7 +82,11 @@ impl Machine {
     pub(crate) fn spawn_writer(&self, writer: impl Future<Output = ()> + Send + 'static) {
         let mut writers = lock(&self.writers);
         writers.retain(|writer| !writer.is_finished());
-        writers.push(tokio::spawn(writer));
+        let machine = self.addr.ip();
+        writers.push(tokio::spawn(crate::task::boxed(async move {
+            thread::assign_task(machine);
+            writer.await;
+        })));
     }
 
     pub(crate) fn disk(&self) -> Arc<Disk> {

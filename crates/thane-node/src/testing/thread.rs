@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use tokio::task;
 
-use super::Shared;
+use super::{Shared, pause};
 
 thread_local! {
     static NETWORK: RefCell<Weak<Shared>> = const { RefCell::new(Weak::new()) };
@@ -20,6 +20,7 @@ thread_local! {
 
 pub(super) fn enter(network: &Arc<Shared>) {
     NETWORK.set(Arc::downgrade(network));
+    pause::reset();
 }
 
 /// Whether a network that this thread has created still exists.
@@ -33,6 +34,7 @@ pub(super) fn track_tasks() {
 
 /// Records that the current task has used this machine, unless it has used another one before.
 pub(super) fn assign_task(machine: IpAddr) {
+    pause::claim_task(machine);
     TASKS.with_borrow_mut(|tasks| {
         if let Some((tasks, task)) = tasks.as_mut().zip(task::try_id()) {
             tasks.entry(task).or_insert(machine);

@@ -4,6 +4,7 @@
 //! [`Node::call`](crate::Node::call).
 
 pub(crate) mod last_write;
+mod outcomes;
 mod sessions;
 mod trailers;
 pub(crate) mod wanted;
@@ -23,11 +24,13 @@ use thane_wire::{DecodeError, Error, ErrorKind, legacy_errors};
 #[doc(hidden)]
 pub use self::last_write::WriteMark;
 #[doc(hidden)]
+pub use self::outcomes::Outcomes;
+#[doc(hidden)]
 pub use self::sessions::{Holdings, SessionReport, Standing};
 #[doc(hidden)]
 pub use self::trailers::{Assurance, Hints, relay, relayed};
 #[doc(hidden)]
-pub use self::wanted::Wanted;
+pub use self::wanted::{Amendment, Wanted};
 use super::{Sender, unexpected};
 use crate::calls;
 use crate::node::Node;

@@ -1,7 +1,6 @@
 //! Totally ordered publishing: the queue in which messages and commands wait for the voters.
 
 pub mod batching;
-mod detour;
 mod exchange;
 mod group;
 mod leader_route;
@@ -20,7 +19,7 @@ use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::consistent::{Command, SessionId, Step};
+use thane_core::consistent::{self, SessionId};
 use thane_core::topics::limits::{BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX, TOPICS_MAX};
 use thane_core::{CommandError, Error, ErrorCode, ErrorKind};
 use tokio::sync::{mpsc, oneshot};
@@ -31,7 +30,7 @@ use self::proposer::Proposal;
 use self::queue::{Queue, Ticket};
 use self::releases::{Release, Releases};
 use super::authority::{Card, KEYS, Reply, Request};
-use super::{Published, Sender, Topic, unexpected, voters};
+use super::{Published, Topic, unexpected, voters};
 use crate::driver::events::Marks;
 use crate::node::Node;
 use crate::sync::lock;
@@ -115,6 +114,8 @@ struct Waiting {
     /// Keeps the sessions of a release alive until the call ends.
     _release: Option<Arc<Release>>,
     reply: oneshot::Sender<Outcome>,
+    /// Receives the outcome of the first command before the reply, if the leader sends it.
+    command_outcome: Option<oneshot::Sender<consistent::Outcome>>,
 }
 
 impl Waiting {
@@ -133,6 +134,7 @@ impl Waiting {
             patience,
             _release: None,
             reply,
+            command_outcome: None,
         };
         (waiting, outcome)
     }
@@ -159,19 +161,6 @@ impl Waiting {
             "this member is overloaded: the write waited {QUEUE_TIMEOUT:?} for earlier writes to \
              reach the voters; it was not sent, so it is safe to retry"
         )))));
-    }
-
-    /// Ends a [`Turn::Confirm`] that was not needed. It has no publisher and no revision.
-    fn skip(self) {
-        let sender = Sender {
-            member: Arc::clone(&self.topic),
-            life: 0,
-        };
-        self.end(Ok(Published {
-            sender,
-            first: 0,
-            group: None,
-        }));
     }
 
     fn end(self, outcome: Outcome) {
@@ -212,7 +201,7 @@ impl Topic {
         let (mut waiting, outcome) =
             Waiting::new(&self.name, payloads.to_vec(), Patience::Pipelined);
         waiting.key.clone_from(&key);
-        ticket.submit(waiting, Turn::Last, None).ok()?;
+        ticket.submit(waiting, Turn::Last).ok()?;
         let topic = self.clone();
         let payloads = payloads.to_vec();
         Some(async move {
@@ -261,7 +250,7 @@ impl Topic {
             let submitted = ticket.wait_for_room("messages").await.and_then(|()| {
                 let (mut waiting, outcome) = Waiting::new(&self.name, together, Patience::Deadline);
                 waiting.key.clone_from(&key);
-                ticket.submit(waiting, turn, None).map(|()| outcome)
+                ticket.submit(waiting, turn).map(|()| outcome)
             });
             let outcome = match submitted {
                 Ok(outcome) => outcome,
@@ -314,9 +303,9 @@ pub(crate) fn fits_one_batch(payloads: &[Bytes]) -> bool {
 pub(crate) struct KeysWrite {
     /// Consecutive encoded commands.
     pub(crate) commands: Vec<Bytes>,
-    /// What the write's request may change, with this write or a later one in the same place.
-    pub(crate) effect: Arc<Command>,
-    pub(crate) turn: Turn,
+    pub(crate) only_reads: bool,
+    /// Whether to ask the leader for the outcome of the first command.
+    pub(crate) wants_outcome: bool,
     /// How long the write may wait for another, so that both share a batch and a disk sync.
     pub(crate) slack: Duration,
     pub(crate) patience: Patience,
@@ -324,21 +313,23 @@ pub(crate) struct KeysWrite {
     pub(crate) released: Vec<SessionId>,
 }
 
-fn only_reads(command: &Command) -> bool {
-    let reads = |step: &Step| matches!(step, Step::Get(_) | Step::GetTree(_) | Step::Check { .. });
-    matches!(command, Command::Transact(steps) if steps.iter().all(reads))
+/// The first command of a [`KeysWrite`], once the voters have committed it.
+#[derive(Debug)]
+pub(crate) struct Committed {
+    pub(crate) revision: u64,
+    pub(crate) outcome: Option<consistent::Outcome>,
 }
 
 impl Node {
-    /// Queues a write in the place of a ticket. The future returns the revision of its first command,
-    /// or an error that states whether the write may have been committed.
+    /// Queues a write in the place of a ticket. The future's error states whether the write may have been
+    /// committed.
     pub(crate) fn decide(
         &self,
         ticket: &Ticket,
         write: KeysWrite,
-    ) -> Result<impl Future<Output = Result<u64, CommandError>> + use<>, CommandError> {
+    ) -> Result<impl Future<Output = Result<Committed, CommandError>> + use<>, CommandError> {
         self.ensure_admitted()?;
-        let running = if write.patience == Patience::Release || only_reads(&write.effect) {
+        let running = if write.patience == Patience::Release || write.only_reads {
             self.stop_gate().writes.begin()
         } else {
             self.admit_write()?
@@ -352,16 +343,21 @@ impl Node {
 
         let (waiting, outcome) = Waiting::new(&KEYS_NAME, write.commands, write.patience);
         let is_release = write.patience == Patience::Release;
+        let (command_outcome, reported) = write.wants_outcome.then(oneshot::channel).unzip();
         let waiting = Waiting {
+            command_outcome,
             slack: write.slack,
             _release: is_release.then(|| self.keep_alive(write.released)),
             ..waiting
         };
-        ticket.submit(waiting, write.turn, Some(write.effect))?;
+        ticket.submit(waiting, Turn::Last)?;
         Ok(async move {
             let _running = running;
             let published = outcome.await.map_err(|_dropped| CommandError::Stopped)?;
-            Ok(published?.first)
+            Ok(Committed {
+                revision: published?.first,
+                outcome: reported.and_then(|mut outcome| outcome.try_recv().ok()),
+            })
         })
     }
 

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::RaftGroup;
-use super::status::status_of;
+use super::status::{STATUS_TIMEOUT, status_of};
 use super::superseded::is_superseded;
 use crate::member::{Member, PlantedBug, known_card};
 use crate::types::VoterRequest;
@@ -136,7 +136,7 @@ pub(crate) async fn is_voter_elsewhere<M: Member>(
         .filter(|voter| voter != by && *voter != member.name())
     {
         let member = member.clone();
-        answers.spawn(async move { status_of(&member, group, &voter).await });
+        answers.spawn(async move { status_of(&member, group, &voter, STATUS_TIMEOUT).await });
     }
     let mut is_unknown = false;
     while let Some(answer) = answers.join_next().await {

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::client_write::CommitProgress;
 use super::leader_lease::Silence;
+use super::status::STATUS_TIMEOUT;
 use super::{
     DISK_TIMEOUT, ELECTION_TIMEOUT, Metrics, PRE_VOTE_SILENCE, REACHABLE_FOR, RPC_TIMEOUT,
     RaftGroup, TICK, stopped,
@@ -21,6 +22,9 @@ use crate::types::{DiskId, LogId, TypeConfig};
 
 /// Minimum time between two campaigns. It covers two syncs of a slow disk.
 const CAMPAIGN_PAUSE: Duration = Duration::from_millis(150);
+/// After this long without a leader, a voter also waits for distant voters to say whether they were
+/// recovered. No failover takes that long.
+const LONG_OUTAGE: Duration = Duration::from_secs(30);
 
 /// The state that was last logged, so that only changes are logged.
 #[derive(Debug, Default)]
@@ -69,11 +73,13 @@ impl<M: Member> RaftGroup<M> {
             }
             // The check waits for voters that are down, so an ordinary failover skips it.
             let is_outage = silence > 5 * ELECTION_TIMEOUT && self.is_voter(&metrics);
-            if is_outage
-                && self
-                    .stops_if_superseded(self.others(&metrics).into_iter().map(|it| it.1))
-                    .await
-            {
+            let others = self.others(&metrics).into_iter().map(|it| it.1);
+            let time_limit = if silence > LONG_OUTAGE {
+                STATUS_TIMEOUT
+            } else {
+                RPC_TIMEOUT
+            };
+            if is_outage && self.stops_if_superseded(others, time_limit).await {
                 return;
             }
             if !self.may_vote_for(self.log.last()) {

@@ -1,5 +1,5 @@
-//! Serves the members whose replicas are partial. A voter remembers nothing about them between their
-//! polls.
+//! Serves the members whose replicas are partial. It holds each poll until one of the member's parts
+//! changes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane::calls::BODY_BYTES_MAX;
-use thane::consistent::Position;
+use thane::consistent::{Position, Reader};
 use thane::sync::lock;
 use thane::topics::authority::{Answer, Hints, Wanted};
 use tokio::sync::oneshot;
@@ -18,15 +18,12 @@ use super::followers::{CONFIRMATION_AGE_MAX, RENEW_AFTER, WAIT_MAX};
 use crate::member::Member;
 
 /// How long a poll waits for this voter to apply a revision that the member knows to be committed.
-const APPLY_WAIT: Duration = Duration::from_millis(1500);
+pub(super) const APPLY_WAIT: Duration = Duration::from_millis(1500);
 /// The time between two responses to polls that a change has woken. A key that every member watches
 /// then takes about a tenth of a core, however often it is written.
 const WAKE_INTERVAL: Duration = Duration::from_micros(400);
 /// The responses that were not needed for this long may be sent in a burst.
 const WAKE_BURST: Duration = Duration::from_millis(200);
-
-/// A member, and the number of one of its replicas.
-type Reader = (String, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct HeldPolls {
@@ -96,8 +93,15 @@ impl<M: Member> RaftGroup<M> {
         wanted: &Wanted,
     ) -> Result<Bytes, Answer> {
         let deadline = Instant::now() + wait.min(WAIT_MAX);
-        let mut poll = self.held_polls.begin((member, wanted.reader));
         let replica = &self.shared.replica;
+        let reader = Reader {
+            member,
+            replica: wanted.reader,
+        };
+        // This precedes any wait, so that a member's amendments apply in the order of their arrival.
+        let amendment = hints.amendment.as_ref();
+        let mut parts = replica.begin_poll(&reader, position, wanted, amendment, Instant::now());
+        let mut poll = self.held_polls.begin(reader);
         if position != Position::default() && !replica.read(|store| store.includes(position)) {
             // The member may just be ahead of this voter, in which case a reset would roll it back.
             self.confirm().await?;
@@ -109,11 +113,8 @@ impl<M: Member> RaftGroup<M> {
         }
 
         if !wait.is_zero() {
-            let change = replica.change_in(wanted);
             let woken = async {
-                if !replica.excerpt(position, wanted).has_changes() {
-                    change.await;
-                }
+                parts.ready().await;
                 self.held_polls.take_turn(deadline).await;
             };
             let is_idle = tokio::select! {
@@ -133,8 +134,7 @@ impl<M: Member> RaftGroup<M> {
         if confirmation.age() > RENEW_AFTER {
             self.confirm_soon();
         }
-        let excerpt = replica.excerpt(position, wanted);
-        let response = excerpt.encode(&confirmation.assurance());
+        let response = parts.excerpt().encode(&confirmation.assurance());
         if response.len() > BODY_BYTES_MAX {
             // A session has thousands of locks. This response makes the member load a full replica.
             return Err(Answer::Commands(Vec::new()));

@@ -70,6 +70,8 @@ impl<M: Member> RaftGroup<M> {
         loop {
             tokio::time::sleep(MAINTENANCE_INTERVAL).await;
             lock(&self.snapshots.encoded).retain(|snapshot| snapshot.used.elapsed() < SNAPSHOT_TTL);
+            self.listings.expire();
+            self.shared.replica.forget_idle_members(Instant::now());
         }
     }
 
@@ -134,9 +136,12 @@ impl<M: Member> RaftGroup<M> {
             self.confirm_soon();
         }
         // If a snapshot has replaced the commands meanwhile, the next poll gets it.
-        let commands = replica
-            .commands_after(position, POLL_BYTES)
-            .unwrap_or_default();
+        let commands = if hints.applies_skipping {
+            replica.commands_after(position, POLL_BYTES)
+        } else {
+            replica.plain_commands_after(position, POLL_BYTES)
+        };
+        let commands = commands.unwrap_or_default();
         self.ensure_can_follow(hints)?;
         if commands
             .last()

@@ -15,7 +15,7 @@ use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::status::status_of;
+use super::status::{STATUS_TIMEOUT, status_of};
 use super::superseded::{is_superseded, obsolete_log};
 use super::{DISK_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
 use crate::member::{Member, PlantedBug};
@@ -120,8 +120,9 @@ impl<M: Member> RaftGroup<M> {
     /// Waits until one of these voters leads, so that the operator's next command does not run into
     /// the election.
     async fn successor_elected(&self, voters: &[(DiskId, String)]) {
+        let time_limit = RPC_TIMEOUT + self.quorum_delay();
         for (_, name) in voters.iter().cycle() {
-            if let Some(status) = status_of(&self.member, self.group, name).await
+            if let Some(status) = status_of(&self.member, self.group, name, time_limit).await
                 && status
                     .leader
                     .is_some_and(|leader| voters.iter().any(|(_, name)| *name == leader))
@@ -143,7 +144,7 @@ impl<M: Member> RaftGroup<M> {
             {
                 return Err(error);
             }
-            let status = status_of(&self.member, self.group, name).await;
+            let status = status_of(&self.member, self.group, name, STATUS_TIMEOUT).await;
             match self
                 .network
                 .call(name, ANY_DISK, &hello, until - Instant::now())
@@ -175,8 +176,7 @@ impl<M: Member> RaftGroup<M> {
                 }
                 Ok(VoterResponse::Hello { commands, .. }) if commands < self.version_in_use() => {
                     return Err(Error::conflict(format!(
-                        "{name} runs a release that cannot read the log of a recovery, a restored \
-                         backup or a large transaction; upgrade it"
+                        "{name} runs a release that cannot read this cluster's log; upgrade it"
                     )));
                 }
                 // It may have applied writes that the recovery lost, which Raft cannot undo.
@@ -514,7 +514,10 @@ impl<M: Member> RaftGroup<M> {
         let mut unreachable = self.others(metrics);
         unreachable.retain(|(disk, _)| !self.network.last_contact.is_reached(*disk, REACHABLE_FOR));
         if self
-            .stops_if_superseded(unreachable.iter().map(|(_, name)| name.clone()))
+            .stops_if_superseded(
+                unreachable.iter().map(|(_, name)| name.clone()),
+                STATUS_TIMEOUT,
+            )
             .await
         {
             return Ok(());

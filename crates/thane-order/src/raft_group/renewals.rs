@@ -17,7 +17,7 @@ use super::confirmation::Confirmation;
 use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
 use crate::member::Member;
-use crate::types::Proposal;
+use crate::types::{Proposal, UNLOGGED_RENEWALS};
 
 /// How long renewals that need the log wait for it before their leases are extended anyway. The
 /// shortest lease leaves a third of a second for a renewal.
@@ -55,7 +55,7 @@ impl<M: Member> RaftGroup<M> {
     ) {
         let may_skip_log = renewals.wants_report
             && self.cannot_lead().is_none()
-            && self.may_renew_without_log().await;
+            && self.common_version() >= Some(UNLOGGED_RENEWALS);
         if may_skip_log {
             match self.extend(&renewals.sessions).await {
                 // Only the log can tell whether such a renewal precedes the expiry.

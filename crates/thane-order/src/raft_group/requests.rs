@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane::ErrorKind;
-use thane::consistent::Command;
+use thane::consistent::{NamesRequest, RestoreStep};
 use thane::identity::Role;
 use thane::task::boxed;
 use thane::topics::authority::{
-    Answer, Hints, KEYS_TOPIC, Question, WriteMark, relay, relayed, service,
+    Answer, Hints, KEYS_TOPIC, Outcomes, Question, WriteMark, relay, relayed, service,
 };
 use thane_wire::wire;
 use tokio::sync::mpsc;
@@ -124,11 +124,12 @@ impl<M: Member> RaftGroup<M> {
             let (question, mut hints) = match request {
                 Ok(request) => request,
                 Err(error) => {
-                    match wire::decode(&body) {
-                        Ok(step) => {
-                            tasks.spawn(boxed(Arc::clone(&self).serve_restore(step, answer)));
-                        }
-                        Err(_) => answer(Answer::Refused(error.to_string()).encode()),
+                    if let Ok(step) = wire::decode::<RestoreStep>(&body) {
+                        tasks.spawn(boxed(Arc::clone(&self).serve_restore(step, answer)));
+                    } else if let Ok(request) = wire::decode::<NamesRequest>(&body) {
+                        tasks.spawn(boxed(Arc::clone(&self).serve_names(request, answer)));
+                    } else {
+                        answer(Answer::Refused(error.to_string()).encode());
                     }
                     continue;
                 }
@@ -200,13 +201,13 @@ impl<M: Member> RaftGroup<M> {
                             sessions,
                         };
                         tasks.spawn(boxed(Arc::clone(&self).renew(proposal, renewals, answer)));
-                    } else if proposal
-                        .commands()
-                        .any(|command| Command::needs_admission(command))
-                    {
-                        tasks.spawn(boxed(Arc::clone(&self).offer_large(proposal, answer)));
+                        continue;
+                    }
+                    let answer = self.with_outcomes(&proposal, &hints, answer);
+                    if let Some(version) = self.common_version() {
+                        self.offer_commands(proposal, version, answer);
                     } else {
-                        self.offer(proposal, IsFor::Keys, answer);
+                        tasks.spawn(boxed(Arc::clone(&self).offer_after_check(proposal, answer)));
                     }
                 }
                 question => {
@@ -228,6 +229,16 @@ impl<M: Member> RaftGroup<M> {
                 }
             }
         }
+    }
+
+    /// Adds the outcomes of a proposal's commands to its response, if the member wants them.
+    fn with_outcomes(&self, proposal: &Proposal, hints: &Hints, respond: Respond) -> Respond {
+        if !hints.wants_outcomes {
+            return respond;
+        }
+        let replica = self.shared.replica.clone();
+        let count = proposal.messages();
+        Box::new(move |response| respond(Outcomes::append(response, count, &replica)))
     }
 
     fn is_in_group(&self, name: &str) -> bool {

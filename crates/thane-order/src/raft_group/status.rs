@@ -11,7 +11,7 @@ use thane::topics::authority::{Answer, Question, Voter, VoterStatus, service};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{ELECTION_TIMEOUT, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup};
+use super::{ELECTION_TIMEOUT, REACHABLE_FOR, RaftGroup};
 use crate::distance::DISTANCE_MAX;
 use crate::member::Member;
 use crate::types::{DiskId, VoterResponse};
@@ -21,6 +21,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A follower reports a voter as reachable if it has responded within this time, so one slow probe
 /// does not count.
 pub(super) const PROBED_FOR: Duration = Duration::from_secs(4);
+/// The timeout of a request for a status. It covers a new connection to the farthest supported voter.
+pub(super) const STATUS_TIMEOUT: Duration = DISTANCE_MAX.saturating_mul(3);
 
 impl<M: Member> RaftGroup<M> {
     /// Measures the round trips, and tests the connections that an election would need. Raft itself
@@ -38,6 +40,7 @@ impl<M: Member> RaftGroup<M> {
             let is_voter = |id| others.iter().any(|(other, _)| *other == id);
             let contact = &self.network.last_contact;
             contact.with_distances(|it| it.retain(is_voter));
+            self.versions.retain(is_voter);
             for (id, name) in others {
                 if self.is_voter(&metrics) && pending.insert(id) {
                     probes.spawn(Box::pin(Arc::clone(&self).probe(id, name)));
@@ -58,10 +61,12 @@ impl<M: Member> RaftGroup<M> {
         // The refusal of a voter that has lost its disk shows its distance too.
         let contact = &self.network.last_contact;
         contact.with_distances(|it| it.record(id, began.elapsed()));
+        let Ok(VoterResponse::Hello { commands, .. }) = VoterResponse::decode(&response) else {
+            return id;
+        };
+        self.versions.record(id, commands);
         // A leader counts only the voters that respond to its heartbeats.
-        if let Ok(VoterResponse::Hello { .. }) = VoterResponse::decode(&response)
-            && !self.with_metrics(|metrics| self.leads(metrics))
-        {
+        if !self.with_metrics(|metrics| self.leads(metrics)) {
             contact.answered(id);
         }
         id
@@ -147,14 +152,10 @@ pub(super) async fn status_of(
     member: &impl Member,
     group: u32,
     voter: &str,
+    time_limit: Duration,
 ) -> Option<Box<VoterStatus>> {
     let response = member
-        .call(
-            voter,
-            service(group),
-            Question::Status.encode(),
-            RPC_TIMEOUT,
-        )
+        .call(voter, service(group), Question::Status.encode(), time_limit)
         .await;
     match Answer::decode(&response.ok()?) {
         Ok(Answer::Status(status)) => Some(status),

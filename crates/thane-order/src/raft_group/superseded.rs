@@ -14,7 +14,7 @@ use thane::topics::authority::{Answer, VoterStatus};
 use tokio::task::JoinSet;
 
 use super::RaftGroup;
-use super::status::status_of;
+use super::status::{STATUS_TIMEOUT, status_of};
 use crate::member::{Member, known_card};
 use crate::recovery::{RECOVERED_TERM_MIN, refused_row};
 use crate::service::Stop;
@@ -39,7 +39,7 @@ pub(super) fn obsolete_log(name: &str) -> String {
 /// Whether this node still has a log from before a recovery of the voters.
 #[doc(hidden)]
 pub async fn has_obsolete_log(node: &Node) -> bool {
-    let Some(own) = status_of(node, 0, node.name()).await else {
+    let Some(own) = status_of(node, 0, node.name(), STATUS_TIMEOUT).await else {
         return false;
     };
     if own.leader.is_some() || own.voters.is_empty() {
@@ -50,7 +50,7 @@ pub async fn has_obsolete_log(node: &Node) -> bool {
         .await
         .into_iter()
         .flat_map(|card| card.voters);
-    let statuses = statuses(node, 0, voters).await;
+    let statuses = statuses(node, 0, voters, STATUS_TIMEOUT).await;
     statuses
         .iter()
         .any(|(_, status)| is_superseded(own.term, status.term))
@@ -61,12 +61,13 @@ async fn statuses(
     member: &impl Member,
     group: u32,
     voters: impl Iterator<Item = String>,
+    time_limit: Duration,
 ) -> Vec<(String, Box<VoterStatus>)> {
     let mut statuses = JoinSet::new();
     for name in voters {
         let member = member.clone();
         statuses.spawn(Box::pin(async move {
-            let status = status_of(&member, group, &name).await?;
+            let status = status_of(&member, group, &name, time_limit).await?;
             Some((name, status))
         }));
     }
@@ -103,8 +104,12 @@ impl<M: Member> RaftGroup<M> {
 
     /// Stops this voter if one of these voters has been recovered without it. Returns whether it
     /// did.
-    pub(super) async fn stops_if_superseded(&self, voters: impl Iterator<Item = String>) -> bool {
-        let statuses = statuses(&self.member, self.group, voters).await;
+    pub(super) async fn stops_if_superseded(
+        &self,
+        voters: impl Iterator<Item = String>,
+        time_limit: Duration,
+    ) -> bool {
+        let statuses = statuses(&self.member, self.group, voters, time_limit).await;
         let own = self.metrics().current_term;
         let is_obsolete = statuses
             .iter()

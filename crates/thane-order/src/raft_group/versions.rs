@@ -3,27 +3,21 @@
 //! A voter that is down does not fail the check. If it returns with an earlier release, it rejects
 //! those entries and falls behind until it is upgraded. Its state therefore cannot diverge.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thane::consistent::Command;
 use thane::sync::lock;
-use thane::task::boxed;
 use thane::topics::authority::Answer;
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
 
 use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
 use crate::member::Member;
-use crate::types::{LARGE_TRANSACTIONS, Proposal, UNLOGGED_RENEWALS, VoterResponse};
+use crate::types::{DiskId, LARGE_TRANSACTIONS, LOG_VERSION, Proposal, SKIPPING, VoterResponse};
 
 /// How long a voter may take to report its version.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a leader relies on the voters' versions before it checks them again.
-const CHECK_TTL: Duration = Duration::from_secs(30);
-/// How long a renewal waits for a leader's first check of the voters, before it uses the log.
-const FIRST_CHECK_WAIT: Duration = Duration::from_millis(100);
 
 /// Whether the other voters can read a version of the log.
 #[derive(Debug)]
@@ -36,56 +30,49 @@ pub(super) enum Support {
     Unknown,
 }
 
-/// When all voters were last confirmed to support large transactions.
+/// The log version that each other voter has last reported. The probes keep it current.
 #[derive(Debug, Default)]
-pub(super) struct LargeTransactions(Mutex<Option<Instant>>);
+pub(super) struct Versions(Mutex<BTreeMap<DiskId, u32>>);
 
-/// The last check of whether all voters support [`UNLOGGED_RENEWALS`].
-#[derive(Debug, Default)]
-pub(super) struct UnloggedRenewals {
-    started: Mutex<Option<Instant>>,
-    is_supported: watch::Sender<Option<bool>>,
+impl Versions {
+    pub(super) fn record(&self, voter: DiskId, version: u32) {
+        lock(&self.0).insert(voter, version);
+    }
+
+    pub(super) fn retain(&self, is_voter: impl Fn(DiskId) -> bool) {
+        lock(&self.0).retain(|voter, _| is_voter(*voter));
+    }
 }
 
 impl<M: Member> RaftGroup<M> {
-    /// Whether renewals may bypass the log. The check is repeated in the background.
-    pub(super) async fn may_renew_without_log(self: &Arc<Self>) -> bool {
-        let UnloggedRenewals {
-            started,
-            is_supported,
-        } = &self.unlogged_renewals;
-        let is_due = {
-            let mut started = lock(started);
-            started.take_if(|at| at.elapsed() >= CHECK_TTL);
-            let is_due = started.is_none();
-            started.get_or_insert_with(Instant::now);
-            is_due
-        };
-        if is_due {
-            tokio::spawn(boxed(Arc::clone(self).check_unlogged_renewals()));
+    /// The highest log version that all voters can read, or `None` if a running voter has not reported
+    /// its version yet.
+    pub(super) fn common_version(&self) -> Option<u32> {
+        let membership = self.with_metrics(|metrics| Arc::clone(&metrics.membership_config));
+        let versions = lock(&self.versions.0);
+        let mut common = LOG_VERSION;
+        for voter in membership.voter_ids().filter(|id| *id != self.own) {
+            match versions.get(&voter) {
+                Some(version) => common = common.min(*version),
+                None if self.network.last_contact.is_reached(voter, HELLO_TIMEOUT) => return None,
+                None => {}
+            }
         }
-        let mut result = is_supported.subscribe();
-        let checked = timeout(FIRST_CHECK_WAIT, result.wait_for(Option::is_some)).await;
-        matches!(checked, Ok(Ok(it)) if *it == Some(true))
+        Some(common)
     }
 
-    async fn check_unlogged_renewals(self: Arc<Self>) {
-        let check = &self.unlogged_renewals;
-        match self.support_for(UNLOGGED_RENEWALS).await {
-            Support::Complete => _ = check.is_supported.send_replace(Some(true)),
-            Support::MissingOn(_) => _ = check.is_supported.send_replace(Some(false)),
-            // The next renewal checks again.
-            Support::Unknown => *lock(&check.started) = None,
-        }
-    }
-
+    /// Asks the other voters for their versions.
     pub(super) async fn support_for(&self, version: u32) -> Support {
         let hello = self.setup.hello(false);
         let mut support = Support::Complete;
         for (disk, name) in self.others(&self.metrics()) {
             match self.network.call(&name, disk, &hello, HELLO_TIMEOUT).await {
-                Ok(VoterResponse::Hello { commands, .. }) if commands >= version => {}
-                Ok(VoterResponse::Hello { .. }) => return Support::MissingOn(name),
+                Ok(VoterResponse::Hello { commands, .. }) => {
+                    self.versions.record(disk, commands);
+                    if commands < version {
+                        return Support::MissingOn(name);
+                    }
+                }
                 _ if self.network.last_contact.is_reached(disk, HELLO_TIMEOUT) => {
                     support = Support::Unknown;
                 }
@@ -95,22 +82,34 @@ impl<M: Member> RaftGroup<M> {
         support
     }
 
-    /// Offers a proposal that has a large transaction. Unless it is [admitted](Command::admit)
-    /// here, every replica refuses it.
-    pub(super) async fn offer_large(self: Arc<Self>, mut proposal: Proposal, respond: Respond) {
+    /// Offers commands, with the marks that all voters can apply. Without one, every replica refuses a
+    /// large transaction, and writes an unchanged value again.
+    pub(super) fn offer_commands(
+        self: &Arc<Self>,
+        mut proposal: Proposal,
+        version: u32,
+        respond: Respond,
+    ) {
+        for command in proposal.commands_mut() {
+            if version >= SKIPPING {
+                Command::allow_skipping(command);
+            }
+            if version >= LARGE_TRANSACTIONS {
+                Command::admit(command);
+            }
+        }
+        self.offer(proposal, IsFor::Keys, respond);
+    }
+
+    /// Like [`RaftGroup::offer_commands`], while the [common version](Self::common_version) is unknown.
+    pub(super) async fn offer_after_check(self: Arc<Self>, proposal: Proposal, respond: Respond) {
         if let Some(answer) = self.cannot_lead() {
             return respond(answer.encode());
         }
-        if lock(&self.large_transactions.0).is_none_or(|checked| checked.elapsed() >= CHECK_TTL) {
-            match self.support_for(LARGE_TRANSACTIONS).await {
-                Support::Complete => *lock(&self.large_transactions.0) = Some(Instant::now()),
-                Support::MissingOn(_) => return self.offer(proposal, IsFor::Keys, respond),
-                Support::Unknown => return respond(Answer::Busy.encode()),
-            }
+        self.support_for(0).await;
+        match self.common_version() {
+            Some(version) => self.offer_commands(proposal, version, respond),
+            None => respond(Answer::Busy.encode()),
         }
-        for command in proposal.commands_mut() {
-            Command::admit(command);
-        }
-        self.offer(proposal, IsFor::Keys, respond);
     }
 }

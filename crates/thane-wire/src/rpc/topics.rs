@@ -51,8 +51,8 @@ pub struct ReadTopic {
     /// before the request.
     pub catches_up: bool,
     /// Whether cursors include a version vector, so that another agent can resume at exactly the
-    /// same position. Such cursors are longer, and earlier versions cannot read them.
-    pub portable: bool,
+    /// same position. They do unless this is false, which makes them shorter.
+    pub portable: Option<bool>,
 }
 
 /// A topic.

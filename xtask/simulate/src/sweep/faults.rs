@@ -1,8 +1,9 @@
 //! The faults. Two independent series of them run concurrently, so that they overlap.
 
-use super::run::{AGENTS, Run};
+use super::run::{AGENTS, MEMBER, Run};
 use crate::cluster::Stop;
 use anyhow::Result;
+use http::Method;
 use std::{
     cell::{Cell, RefCell},
     time::Duration,
@@ -10,12 +11,13 @@ use std::{
 use thane::testing::Line;
 use thane_sim::SimRng;
 use tokio::{
-    sync::{Mutex, RwLock, RwLockWriteGuard},
+    sync::{Mutex, MutexGuard, RwLock, RwLockWriteGuard},
     time::{Instant, sleep, timeout},
 };
 use xtask_workload::{
     flood::{Flood, Load, write_ballast},
     name,
+    voters::{VOTERS, status},
     workload::Workload,
 };
 
@@ -43,13 +45,30 @@ const OVERLOAD: Load = Load {
     value_bytes: 500_000,
     pause: Duration::from_secs(2),
 };
+/// How long the disks hang before a power cut. Every client writes within this time.
+const UNSYNCED_FOR: Duration = Duration::from_secs(3);
+/// The share of the faults that hit the leader. Most bugs of the voters need a change of leader.
+const LEADER_SHARE: f64 = 0.4;
+/// The share of the seeds in which the first agents are far from all others, and the range of their
+/// delay. Two such agents are at most 600 ms of round trip apart.
+const DISTANT_SHARE: f64 = 0.25;
+const DISTANCE_MIN: Duration = Duration::from_millis(20);
+const DISTANCE_MAX: Duration = Duration::from_millis(150);
+/// Maximum time for a transfer of the leadership.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const GIGABIT: u64 = 1_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Stop(Stop),
-    /// Every agent that the operator is not working on is killed, as in a power cut.
+    /// Every agent that the operator is not working on is killed.
     KillAll,
+    /// The same, but the writes of the last seconds have not reached the disks.
+    PowerCut,
+    /// The target's process is suspended.
+    Pause,
+    /// The leadership goes to another voter, and returns.
+    Transfer,
     Isolate,
     CutOutbound,
     CutInbound,
@@ -69,11 +88,15 @@ enum Kind {
     DeleteLocks,
 }
 
-const KINDS: [Kind; 15] = [
+const KINDS: [Kind; 19] = [
     Kind::Stop(Stop::Kill),
     Kind::Stop(Stop::Terminate),
     Kind::Stop(Stop::Interrupt),
     Kind::KillAll,
+    Kind::PowerCut,
+    Kind::Pause,
+    Kind::Pause,
+    Kind::Transfer,
     Kind::Isolate,
     Kind::CutOutbound,
     Kind::CutInbound,
@@ -129,10 +152,16 @@ impl<'a> Faults<'a> {
     pub(super) fn new(run: &'a Run) -> Self {
         let mut rng = SimRng::new(run.seed, "hardware", 0);
         let delay_max = Duration::from_millis(if rng.chance(0.3) { 15 } else { 0 });
-        let normal = [(); AGENTS].map(|()| {
+        let mut normal = [(); AGENTS].map(|()| {
             let line = Line::LAN.delay(rng.span(Duration::ZERO, delay_max));
             (line, rng.span(Duration::ZERO, Duration::from_millis(5)))
         });
+        if rng.chance(DISTANT_SHARE) {
+            run.count("seeds with distant voters", 1);
+            for (line, _) in &mut normal[..rng.between(1, VOTERS)] {
+                *line = Line::LAN.delay(rng.span(DISTANCE_MIN, DISTANCE_MAX));
+            }
+        }
         let faults = Self {
             run,
             normal,
@@ -178,11 +207,14 @@ impl<'a> Faults<'a> {
 
     async fn inject_one(&self, workload: Option<&Workload>, rng: &mut SimRng) -> Result<()> {
         let kind = KINDS[rng.below(KINDS.len())];
-        let target = rng.below(AGENTS);
+        let mut target = rng.below(AGENTS);
+        if rng.chance(LEADER_SHARE) || kind == Kind::Transfer {
+            target = self.leader().await.unwrap_or(target);
+        }
         let peer = (target + rng.between(1, AGENTS - 1)) % AGENTS;
         let hold = rng.span(HOLD_MIN, HOLD_MAX);
         let label = match kind {
-            Kind::KillAll => format!("{kind:?}"),
+            Kind::KillAll | Kind::PowerCut => format!("{kind:?}"),
             Kind::CutPair | Kind::Split => format!("{kind:?} of {}, {}", name(target), name(peer)),
             _ => format!("{kind:?} of {}", name(target)),
         };
@@ -206,7 +238,24 @@ impl<'a> Faults<'a> {
                 let _partition = self.partition(cuts);
                 sleep(hold).await;
             }
-            Kind::Stop(_) | Kind::KillAll => {
+            Kind::Pause => {
+                let Ok(_claim) = self.run.processes[target].try_lock() else {
+                    return Ok(());
+                };
+                begin();
+                self.run.cluster.net.pause(&name(target));
+                // Half of the pauses are about as long as an election.
+                sleep(if rng.chance(0.5) { hold / 10 } else { hold }).await;
+                self.run.cluster.net.resume(&name(target));
+            }
+            Kind::Transfer => {
+                begin();
+                self.transfer_to((target + rng.between(1, VOTERS - 1)) % VOTERS)
+                    .await;
+                sleep(hold).await;
+                self.transfer_to(target).await;
+            }
+            Kind::Stop(_) | Kind::KillAll | Kind::PowerCut => {
                 let (how, targets) = match kind {
                     Kind::Stop(how) => (how, target..target + 1),
                     _ => (Stop::Kill, 0..AGENTS),
@@ -217,8 +266,15 @@ impl<'a> Faults<'a> {
                     return Ok(());
                 }
                 begin();
+                let hosts = claims.iter().map(|(host, _)| *host);
+                let disks = self
+                    .hang_disks(hosts.filter(|_| kind == Kind::PowerCut))
+                    .await;
                 for (host, _) in &claims {
                     self.run.cluster.stop(*host, how).await?;
+                }
+                for (host, _claim) in disks {
+                    self.repair_hardware(host);
                 }
                 for (host, _) in &claims {
                     sleep(hold / claims.len() as u32).await;
@@ -260,6 +316,42 @@ impl<'a> Faults<'a> {
         }
         self.run.tell(format!("- {label}"));
         Ok(())
+    }
+
+    /// The leader, according to the ordinary member.
+    async fn leader(&self) -> Option<usize> {
+        let voters = status(&self.run.agents[MEMBER]).await.ok()?;
+        let leader = voters.iter().find(|voter| voter.state == "leads")?;
+        (0..AGENTS).find(|host| name(*host) == leader.member)
+    }
+
+    /// Asks for a transfer of the leadership, which another fault may prevent.
+    async fn transfer_to(&self, voter: usize) {
+        let path = format!("/v1/thane/order/leader/{}", name(voter));
+        let request = async {
+            let mut http = self.run.agents[voter].http().await?;
+            http.send(Method::PUT, &path, "").await
+        };
+        _ = timeout(TRANSFER_TIMEOUT, request).await;
+    }
+
+    /// Hangs the disks that have no other fault, and lets the clients write meanwhile.
+    async fn hang_disks(
+        &self,
+        hosts: impl Iterator<Item = usize>,
+    ) -> Vec<(usize, MutexGuard<'_, ()>)> {
+        let claim = |host: usize| Some((host, self.hardware[host].try_lock().ok()?));
+        let claims: Vec<_> = hosts.filter_map(claim).collect();
+        for (host, _) in &claims {
+            self.run
+                .cluster
+                .net
+                .set_commit_time(&name(*host), Duration::MAX);
+        }
+        if !claims.is_empty() {
+            sleep(UNSYNCED_FOR).await;
+        }
+        claims
     }
 
     /// Changes a host's line or disk, and returns the writers that fill the line.

@@ -26,8 +26,10 @@ use xtask_workload::{
     checks::Check,
     durability::{self, Durability, Kind},
     history::History,
+    leases::Leases,
     ledger::Ledger,
     name,
+    trees::Trees,
     voters::{VOTERS, leader_among, status},
     workload::{Setup, Workload},
 };
@@ -143,6 +145,8 @@ impl Run {
             bug: None,
         })
         .await?;
+        let leases = Leases::start(&self.agents, self.world.start);
+        let trees = Trees::start(&self.agents, self.seed, self.world.start);
         self.tell("the clients start, and the history's times count from here");
 
         let procedure = Procedure::for_seed(self.seed);
@@ -162,13 +166,17 @@ impl Run {
             anyhow::Ok(sequel)
         };
         let outcome = outcome.await;
+        self.add_findings(
+            "checked: a session lasts for its lease (renewals)",
+            leases.finish(),
+        );
+        self.add_findings("checked: a listing shows the current tree", trees.finish());
         let history = workload.finish().await;
         self.check(&history);
         let sequel = outcome?;
 
-        let (acknowledged, violations) = ledger.finish(PATIENCE).await;
-        self.count("checked: totally ordered messages", acknowledged);
-        self.report.borrow_mut().violations.extend(violations);
+        let messages = ledger.finish(PATIENCE).await;
+        self.add_findings("checked: totally ordered messages", messages);
         match sequel {
             None => {}
             Some(Sequel::Restore(backup)) => {
@@ -184,6 +192,11 @@ impl Run {
         }
         self.audit_everything().await?;
         (0..AGENTS).try_for_each(|host| self.cluster.ensure_running(host))
+    }
+
+    fn add_findings(&self, name: &str, (examined, violations): (usize, Vec<String>)) {
+        self.count(name, examined);
+        self.report.borrow_mut().violations.extend(violations);
     }
 
     async fn audit_everything(&self) -> Result<()> {

@@ -12,7 +12,7 @@ use super::session::{Session, SessionId};
 
 /// The first byte of an encoded [`Command::Transact`], before and after it is
 /// [admitted](Command::admit).
-const TRANSACT: u8 = 7;
+pub(super) const TRANSACT: u8 = 7;
 const ADMITTED: u8 = 8;
 /// The first byte of [`Command::Renew`].
 const RENEW: u8 = 3;
@@ -235,7 +235,7 @@ impl Command {
     /// If the bytes are not a command that this version knows, or a large transaction that has not
     /// been [admitted](Command::admit).
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        if !Self::is_admitted(bytes) {
+        if !Self::is_admitted(bytes) && Self::skipping_in(bytes).is_none() {
             return wire::decode(bytes);
         }
         let steps = bytes.slice(1..);

@@ -23,10 +23,20 @@ pub enum Part {
     Sessions,
     /// All keys with this prefix.
     Prefix(Arc<str>),
+    /// No keys, but a notification whenever a key with this prefix changes.
+    Changes(Arc<str>),
 }
 
 wire! {
-    enum Part { 0 Summary, 1 Key(key), 2 Prefix(prefix), 3 Session(id), 4 SessionsOf(member), 5 Sessions }
+    enum Part {
+        0 Summary,
+        1 Key(key),
+        2 Prefix(prefix),
+        3 Session(id),
+        4 SessionsOf(member),
+        5 Sessions,
+        6 Changes(prefix)
+    }
 }
 
 impl Part {
@@ -40,6 +50,16 @@ impl Part {
         match self {
             Self::Key(text) | Self::Prefix(text) => Some(text),
             _ => None,
+        }
+    }
+
+    /// The length of the part's name in a request.
+    pub fn text_bytes(&self) -> usize {
+        match self {
+            Self::Key(text) | Self::Prefix(text) | Self::Changes(text) | Self::SessionsOf(text) => {
+                text.len()
+            }
+            Self::Summary | Self::Session(_) | Self::Sessions => 0,
         }
     }
 
@@ -61,7 +81,7 @@ impl Part {
 pub struct Coverage {
     keys: BTreeMap<Arc<str>, u64>,
     prefixes: BTreeMap<Arc<str>, u64>,
-    sessions: BTreeSet<Part>,
+    others: BTreeSet<Part>,
 }
 
 impl Coverage {
@@ -71,7 +91,16 @@ impl Coverage {
             Part::Summary => {}
             Part::Key(key) => _ = self.keys.insert(Arc::clone(key), deleted_until),
             Part::Prefix(prefix) => _ = self.prefixes.insert(Arc::clone(prefix), deleted_until),
-            _ => _ = self.sessions.insert(part.clone()),
+            _ => _ = self.others.insert(part.clone()),
+        }
+    }
+
+    /// Removes a part, but not those inside it.
+    pub fn remove(&mut self, part: &Part) {
+        match part {
+            Part::Key(key) => _ = self.keys.remove(key),
+            Part::Prefix(prefix) => _ = self.prefixes.remove(prefix),
+            _ => _ = self.others.remove(part),
         }
     }
 
@@ -83,12 +112,12 @@ impl Coverage {
     /// Whether this part is inside a larger one.
     pub fn encloses(&self, part: &Part) -> bool {
         match part {
-            Part::Summary | Part::Sessions => false,
-            Part::Key(key) => self.shortest_prefix_of(key).is_some(),
+            Part::Summary | Part::Sessions | Part::Changes(_) => false,
+            Part::Key(key) => self.prefixes_of(key).next().is_some(),
             Part::Prefix(prefix) => self
-                .shortest_prefix_of(prefix)
-                .is_some_and(|(length, _)| length < prefix.len()),
-            Part::Session(_) | Part::SessionsOf(_) => self.sessions.contains(&Part::Sessions),
+                .prefixes_of(prefix)
+                .any(|(length, _)| length < prefix.len()),
+            Part::Session(_) | Part::SessionsOf(_) => self.others.contains(&Part::Sessions),
         }
     }
 
@@ -98,27 +127,29 @@ impl Coverage {
             Part::Summary => Some(0),
             Part::Key(key) => self.of_key(key),
             Part::Prefix(prefix) => self.of_prefix(prefix),
-            _ => (self.sessions.contains(part) || self.encloses(part)).then_some(0),
+            _ => (self.others.contains(part) || self.encloses(part)).then_some(0),
         }
     }
 
     /// Like [`Coverage::deleted_until`], for a key.
     pub fn of_key(&self, key: &str) -> Option<u64> {
         let own = self.keys.get(key).copied();
-        own.or_else(|| Some(self.shortest_prefix_of(key)?.1))
+        own.or_else(|| self.of_prefix(key))
     }
 
     /// Like [`Coverage::deleted_until`], for a prefix.
     pub fn of_prefix(&self, prefix: &str) -> Option<u64> {
-        let own = self.prefixes.get(prefix).copied();
-        own.or_else(|| Some(self.shortest_prefix_of(prefix)?.1))
+        Some(self.prefixes_of(prefix).next()?.1)
     }
 
-    /// Returns the length and the revision of the shortest prefix in the set that a text has.
-    fn shortest_prefix_of(&self, text: &str) -> Option<(usize, u64)> {
-        if self.prefixes.is_empty() {
-            return None;
-        }
-        (0..=text.len()).find_map(|length| Some((length, *self.prefixes.get(text.get(..length)?)?)))
+    /// Returns the length and the revision of each prefix in the set that a text has, longest first.
+    fn prefixes_of(&self, text: &str) -> impl Iterator<Item = (usize, u64)> {
+        let count = if self.prefixes.is_empty() {
+            0
+        } else {
+            text.len() + 1
+        };
+        let lengths = (0..count).rev();
+        lengths.filter_map(move |length| Some((length, *self.prefixes.get(text.get(..length)?)?)))
     }
 }

@@ -199,7 +199,8 @@ impl Pairs {
             .filter_map(|(_, pair)| pair)
     }
 
-    pub(super) fn starting_at<'a>(
+    /// Iterates over the pairs from this key on.
+    pub fn starting_at<'a>(
         &'a self,
         begin: Bound<&str>,
     ) -> impl Iterator<Item = &'a Pair> + use<'a> {

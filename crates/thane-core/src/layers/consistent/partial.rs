@@ -101,6 +101,21 @@ impl ConsistentStore {
         &self.pairs
     }
 
+    /// Like [`ConsistentStore::list`], for the pairs that are in memory.
+    pub fn cached_list<'a>(
+        &'a self,
+        prefix: &str,
+        after: Option<&str>,
+    ) -> impl Iterator<Item = &'a Pair> {
+        let begin = match after {
+            Some(after) if after >= prefix => Bound::Excluded(after),
+            _ => Bound::Included(prefix),
+        };
+        self.pairs
+            .starting_at(begin)
+            .take_while(move |pair| pair.key.starts_with(prefix))
+    }
+
     /// Returns a session if it is in memory. It may have ended.
     pub fn cached_session(&self, id: SessionId) -> Option<&Session> {
         self.sessions.get(&id)
@@ -146,6 +161,11 @@ impl ConsistentStore {
 
     pub fn set_coverage(&mut self, coverage: Arc<Coverage>) {
         self.coverage = Some(coverage);
+    }
+
+    /// Removes the coverage, so that it can be changed without a copy.
+    pub fn take_coverage(&mut self) -> Arc<Coverage> {
+        self.coverage.take().unwrap_or_default()
     }
 
     /// Replaces or removes a pair, and returns the previous pair.

@@ -9,7 +9,7 @@ use thane_wire::wire::{Most, wire};
 use super::limits::{
     CHECKS_MAX, DELAYS_MAX, LEASE_MS_MAX, LOCK_DELAY_MS_MIN, NAME_BYTES_MAX, SESSIONS_MAX,
 };
-use super::{Applied, ConsistentStore, Outcome, Pair, Why};
+use super::{Applied, ConsistentStore, Pair, Why};
 
 /// A random session ID, formatted as a UUID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -203,9 +203,9 @@ impl ConsistentStore {
             }
         }
         Applied {
-            outcome: Outcome::Done(Vec::new()),
             changed,
             has_new_sessions: true,
+            ..Applied::done()
         }
     }
 }

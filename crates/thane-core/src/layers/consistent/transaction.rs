@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::capacity::Purpose;
 use super::limits::{LARGE_STEPS_MAX, PAIR_COST, VALUE_BYTES_MAX};
 use super::{
-    Applied, Check, ConsistentStore, DeletedTree, Holder, Outcome, Pair, Pairs, Refusal, SessionId,
-    Step, Why,
+    Applied, Check, ConsistentStore, DeletedTree, Holder, IdenticalCas, Outcome, Pair, Pairs,
+    Refusal, SessionId, Skipped, Step, Why,
 };
 
 /// A tree with more keys than this is cut out whole.
@@ -52,11 +52,13 @@ impl ConsistentStore {
         }
     }
 
+    /// Applies a transaction at the store's revision, which the caller has advanced. With `skipping`,
+    /// it skips the steps that would change nothing.
     pub(super) fn transact(
         &mut self,
-        revision: u64,
         time: u64,
         steps: Vec<Step>,
+        skipping: Option<IdenticalCas>,
         deleted: &mut Vec<DeletedTree>,
     ) -> Applied {
         if steps.len() > LARGE_STEPS_MAX {
@@ -67,8 +69,8 @@ impl ConsistentStore {
 
         let undo = Vec::with_capacity(steps.len());
         let mut transaction = Transaction {
+            revision: self.revision,
             store: self,
-            revision,
             time,
             undo,
             trees: Vec::new(),
@@ -76,8 +78,13 @@ impl ConsistentStore {
             exceeds_fixed_limits: false,
         };
         let mut refusals = Vec::new();
+        let mut skipped = Skipped::default();
         for (at, step) in steps.into_iter().enumerate() {
-            if let Err(why) = transaction.run(step) {
+            if let Some(pair) = skipping.and_then(|cas| transaction.store.rewritten(&step, cas)) {
+                let result = without_value(pair);
+                transaction.results.push(result);
+                skipped.insert(at);
+            } else if let Err(why) = transaction.run(step) {
                 refusals.push(Refusal { step: at, why });
             }
         }
@@ -101,6 +108,7 @@ impl ConsistentStore {
             changed.dedup();
             return Applied {
                 changed,
+                skipped,
                 ..Applied::with(Outcome::Done(results))
             };
         }
@@ -114,6 +122,14 @@ impl ConsistentStore {
             }
         }
         Applied::with(Outcome::Refused(refusals))
+    }
+}
+
+fn without_value(pair: &Pair) -> Pair {
+    Pair {
+        key: Arc::clone(&pair.key),
+        value: Bytes::new(),
+        ..*pair
     }
 }
 
@@ -241,11 +257,7 @@ impl Transaction<'_> {
     }
 
     fn write(&mut self, pair: Pair) {
-        self.results.push(Pair {
-            key: Arc::clone(&pair.key),
-            value: Bytes::new(),
-            ..pair
-        });
+        self.results.push(without_value(&pair));
         let key = Arc::clone(&pair.key);
         self.replace(Arc::clone(&key), Some(pair));
         self.exceeds_fixed_limits |= self.store.exceeds_fixed_limits(&key);

@@ -498,7 +498,7 @@ impl Replica {
         else {
             return;
         };
-        if !contents.is_member(owner) || !arrived.is_empty() && !Self::has_room(cx, contents) {
+        if !contents.is_member(owner) || !arrived.is_empty() && !self.has_room(cx, contents) {
             return;
         }
         let before = contents.owner(owner).map(Owner::digest);

@@ -47,6 +47,10 @@ pub(super) struct Replica {
     pub(super) comparisons: Comparisons<Session>,
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,
+    /// Replaces [`BYTES_MAX`] in tests.
+    pub(super) lower_limit: Option<usize>,
+    /// Since when the contents have exceeded the limit.
+    pub(super) full_since: Option<Time>,
     pub(super) outage: Outage,
     pub(super) fetching: Fetching,
     /// The names of the records that have changed.
@@ -423,7 +427,7 @@ impl Replica {
             }
             return;
         }
-        if !Self::has_room(cx, contents) {
+        if !self.has_room(cx, contents) {
             return;
         }
         if let Some(replaced) = known.and_then(|known| known.dot(&change.id)) {
@@ -434,16 +438,20 @@ impl Replica {
         self.spread_change(cx, owner, change, Some(by), announced.unwrap_or(hops));
     }
 
+    pub(super) fn bytes_max(&self) -> usize {
+        self.lower_limit.unwrap_or(BYTES_MAX)
+    }
+
     /// Whether there is enough memory for other members' records.
-    pub(super) fn has_room(cx: &mut LayerContext<'_>, contents: &Contents) -> bool {
-        let has_room = contents.bytes() <= BYTES_MAX;
+    pub(super) fn has_room(&self, cx: &mut LayerContext<'_>, contents: &Contents) -> bool {
+        let has_room = contents.bytes() <= self.bytes_max();
         if !has_room {
             cx.counters().services_refused += 1;
             cx.notice(Level::Error, "services_full", || {
                 format!(
                     "the catalog exceeds {} MiB, so changes from other members are dropped \
                          here; deregister some services",
-                    BYTES_MAX >> 20
+                    self.bytes_max() >> 20
                 )
             });
         }

@@ -39,7 +39,7 @@ impl Operation for OpenWatch {
             Scope::Prefix(self.prefix)
         };
         let consistency = Consistency::unless_stale(self.is_stale);
-        let kv = cx.read_parts(&[Part::from(&scope)], consistency).await?;
+        let kv = cx.read_keys(&[Part::from(&scope)], consistency).await?;
         Ok(PairWatch::new(kv, scope, cx.principal.clone()).accepting_stale(self.is_stale))
     }
 }
@@ -73,7 +73,8 @@ impl Operation for WatchConsistentKeys {
             let node = &node;
             async move {
                 let scope = Scope::Prefix(prefix);
-                let kv = node.consistent_parts(&[Part::from(&scope)], usage).await?;
+                let parts = [Part::from(&scope)];
+                let kv = node.readable_keys(&parts, principal, usage).await?;
                 let watch = PairWatch::new(kv, scope, principal.clone()).accepting_stale(is_stale);
                 Ok(Updates::Consistent(Box::new(watch)))
             }

@@ -62,7 +62,12 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         (replica.bytes, replica.bytes_max) = usage(used.bytes, used.bytes_max);
         (replica.sessions, replica.sessions_max) = usage(used.sessions, SESSIONS_MAX);
     }
-    diagnosis.replica_consistent.partial = describe_held(&agent.node).await;
+    let replica = &mut diagnosis.replica_consistent;
+    replica.partial = describe_held(&agent.node).await;
+    replica.voter_without_room = agent.node.voter_without_room();
+    if let Some((used, max)) = agent.node.subscribed_bytes() {
+        (replica.watched_bytes, replica.watched_bytes_max) = usage(used, max);
+    }
     diagnosis.hidden_keys = super::hidden_keys::count(agent)
         .await
         .filter(|hidden| hidden.count > 0);

@@ -118,7 +118,7 @@ impl Operation for SelectKeys {
                 .chain(prefixes)
                 .collect();
             let parts: Vec<_> = scopes.iter().map(Part::from).collect();
-            let kv = cx.read_parts(&parts, Consistency::Local).await?;
+            let kv = cx.read_keys(&parts, Consistency::Local).await?;
             let watch = |scope| {
                 PairWatch::new(kv.clone(), scope, cx.principal.clone()).accepting_stale(true)
             };

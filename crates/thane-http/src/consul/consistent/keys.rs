@@ -8,10 +8,11 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use thane::access::{Kind, Need, Principal};
 use thane::consistent::{
-    ConsistentKv, IdenticalCas, Pair, Pairs, Part, Scope, SessionId, Step, Usage, Why, limits,
+    ConsistentKv, IdenticalCas, NamesQuery, Pair, Pairs, Part, Scope, SessionId, Step, Usage, Why,
+    limits,
 };
 
-use super::{Payload, keys_of, keys_to_write, read_once, respond, undecided};
+use super::{Mode, Payload, Source, keys_of, keys_to_write, read_once, respond, undecided};
 use crate::bulk::{INLINE_BYTES_MAX, Worker};
 use crate::consul::blocking::{self, Answer};
 use crate::consul::kv::{self, ANSWER_BYTES_MAX, PairDocument, TEXT, Wanted};
@@ -58,19 +59,34 @@ async fn read(asked: ApiRequest) -> Reply {
     } = &asked;
     let wanted = Wanted::authorized(params, key, principal)?;
     let request = &wanted.identify(key, principal);
-    if !wanted.is_one_key() {
-        let scope = Scope::Prefix(key.clone());
-        let part = Part::from(&scope);
-        return respond(api, params, (scope, part), |kv| {
-            Box::pin(list(kv, &asked, request))
-        })
+    if let Wanted::Names { separator } = wanted
+        && api.node().lacks_readable_keys(key, principal)
+    {
+        let query = &NamesQuery::new(key, separator, principal);
+        let scope = &Scope::Prefix(key.clone());
+        let list = |kv| Box::pin(list_at_voter(kv, &asked, query, request));
+        return Box::pin(respond(
+            api,
+            params,
+            scope,
+            Source::Voter(query, principal),
+            list,
+        ))
         .await;
     }
+    if !wanted.is_one_key() {
+        let scope = &Scope::Prefix(key.clone());
+        let part = Part::from(scope);
+        let list = |kv| Box::pin(list(kv, &asked, request));
+        return respond(api, params, scope, Source::Replica(&part, principal), list).await;
+    }
     let scope = &Scope::Key(key.clone());
+    let part = Part::from(scope);
     respond(
         api,
         params,
-        (scope.clone(), scope.into()),
+        scope,
+        Source::Replica(&part, principal),
         |kv| async move {
             let answer = read_once(&kv, scope, |store| {
                 Ok(find_one(store.get(key), wanted)?.filtered_by(principal))
@@ -85,8 +101,7 @@ async fn read(asked: ApiRequest) -> Reply {
 
 /// Lists a prefix without blocking the replica. Reads with the same `request` share one body.
 async fn list(kv: ConsistentKv, asked: &ApiRequest, request: &str) -> Result<Answer, ApiError> {
-    let scope = Scope::Prefix(asked.name.clone());
-    let read = || kv.read_scope(&scope, |store| store.pairs_with(&asked.name));
+    let read = || kv.listing(&asked.name);
     let (pairs, wanted) = read();
     let is_large = pairs.bytes() > INLINE_BYTES_MAX;
     drop(pairs);
@@ -127,6 +142,35 @@ async fn list(kv: ConsistentKv, asked: &ApiRequest, request: &str) -> Result<Ans
     }
 }
 
+/// Like [`list`], for names whose keys this member does not hold.
+async fn list_at_voter(
+    kv: ConsistentKv,
+    asked: &ApiRequest,
+    query: &NamesQuery,
+    request: &str,
+) -> Result<Answer, ApiError> {
+    let principal = &asked.principal;
+    let usage = Mode::read(&asked.params)?.usage();
+    let listed = kv.names(query, principal, usage).await.map_err(undecided)?;
+    if listed.has_hidden {
+        principal.note_hidden();
+    }
+    let names: Vec<_> = listed.names.iter().map(|name| &**name).collect();
+    let answer = Answer {
+        payload: names_payload(&names, &asked.name, principal)?.filtered_by(principal),
+        hash: 0,
+        changed: listed.changed,
+    };
+    Ok(asked.api.keys().answers.share(request, None, answer))
+}
+
+fn names_payload(names: &[&str], prefix: &str, principal: &Principal) -> Result<Payload, ApiError> {
+    if names.is_empty() && !kv::is_listed_when_empty(prefix, principal) {
+        return Ok(Payload::nothing());
+    }
+    Payload::json(&names)
+}
+
 fn find_one(pair: Option<&Pair>, wanted: Wanted<'_>) -> Result<Payload, ApiError> {
     match (pair, wanted) {
         (None, _) => Ok(Payload::nothing()),
@@ -152,12 +196,7 @@ fn find(
                 key,
                 separator,
             );
-            let is_missing = names.is_empty() && !kv::is_listed_when_empty(key, principal);
-            if is_missing {
-                Ok(Payload::nothing())
-            } else {
-                Payload::json(&names)
-            }
+            names_payload(&names, key, principal)
         }
     }
 }

@@ -351,7 +351,7 @@ fn sessions_in<'a>(store: &'a ConsistentStore, part: &'a Part) -> Vec<(SessionId
         Part::Session(id) => Vec::from_iter(store.session(*id).map(|session| (*id, session))),
         Part::SessionsOf(member) => store.sessions_of(member).collect(),
         Part::Sessions => store.sessions().collect(),
-        Part::Summary | Part::Key(_) | Part::Prefix(_) => Vec::new(),
+        Part::Summary | Part::Key(_) | Part::Prefix(_) | Part::Changes(_) => Vec::new(),
     }
 }
 
@@ -369,9 +369,13 @@ async fn sessions(
         let found = all.filter(|(_, session)| principal.sees(Kind::Session, &session.member));
         Payload::json(&found.map(SessionDocument::of).collect::<Vec<_>>())
     };
-    respond(api, params, (Scope::Sessions, part.clone()), |kv| {
-        std::future::ready(super::read_once(&kv, &Scope::Sessions, list))
-    })
+    respond(
+        api,
+        params,
+        &Scope::Sessions,
+        super::Source::Replica(&part, principal),
+        |kv| std::future::ready(super::read_once(&kv, &Scope::Sessions, list)),
+    )
     .await
 }
 

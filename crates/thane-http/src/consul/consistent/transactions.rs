@@ -20,7 +20,7 @@ use thane::consistent::{
 
 use self::operation::{Failure, KeyRequest, Operation, empty_pair, without_value};
 use self::plan::Plan;
-use super::{Mode, add_freshness, keys_of, undecided};
+use super::{Mode, add_freshness, undecided};
 use crate::bulk::{INLINE_BYTES_MAX, Worker};
 use crate::consul::blocking;
 use crate::consul::kv::{ANSWER_BYTES_MAX, PairDocument};
@@ -79,8 +79,9 @@ async fn transact(
         Usage::Write
     };
     let parts = operations.iter().filter_map(|it| it.part_read(is_read));
-    let kv = keys_of(&api, &parts.collect::<Vec<_>>(), usage).await?;
-    let kv = kv.with_ticket(ticket);
+    let parts: Vec<_> = parts.collect();
+    let opening = api.node().readable_keys(&parts, &principal, usage);
+    let kv = opening.await.map_err(undecided)?.with_ticket(ticket);
     for (op_index, operation) in operations.iter().enumerate() {
         if let Operation::Step(Step::Acquire { session, .. }) = operation
             && let Err(error) = principal

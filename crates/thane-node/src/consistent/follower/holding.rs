@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{Failures, Follower, POLL_GAP, Replica, STALE_AFTER};
 use crate::consistent::REPLICA_TIMEOUT;
-use crate::consistent::partial::{Excerpt, Hold, Linger, Subscriptions};
+use crate::consistent::partial::{Excerpt, Hold, Linger, Oversized, Subscriptions};
 use crate::topics::authority::Assurance;
 
 #[derive(Debug)]
@@ -49,10 +49,6 @@ impl Follower {
 
     pub(in crate::consistent) fn source(&self) -> Option<&str> {
         self.source.as_deref()
-    }
-
-    pub(in crate::consistent) fn partial_source(&self) -> Option<&str> {
-        self.subscriptions().and(self.source.as_deref())
     }
 
     /// Whether the replica is partial, and nothing uses it.
@@ -96,6 +92,44 @@ impl Follower {
             Holding::Full => true,
         };
         self.current_as_of.is_some() && parts.iter().all(covers)
+    }
+
+    /// Returns why one of these parts, which the caller holds, will not load.
+    pub(in crate::consistent) fn oversized(&self, parts: &[Part]) -> Option<Oversized> {
+        self.subscriptions()?.oversized(parts)
+    }
+
+    /// Makes loads fail that would take a partial replica beyond this size.
+    pub(in crate::consistent) fn limit_memory(&mut self, bytes: usize) {
+        if let Some(subscriptions) = self.subscriptions_mut() {
+            subscriptions.limit_memory(bytes);
+        }
+    }
+
+    /// The voter that this member follows, if it has no memory left for this member's parts.
+    pub(in crate::consistent) fn full_source(&self) -> Option<&str> {
+        let is_turned_away = self.subscriptions()?.is_turned_away();
+        self.source().filter(|_| is_turned_away)
+    }
+
+    /// Records that a client has seen these parts at a revision. Returns whether the replica must reach
+    /// that revision before the client continues. Otherwise, later loads wait for it.
+    pub(in crate::consistent) fn note_seen(&mut self, parts: &[Part], revision: u64) -> bool {
+        self.highest_revision = self.highest_revision.max(revision);
+        let subscriptions = self.subscriptions_mut();
+        subscriptions.is_none_or(|it| it.note_seen(parts, revision))
+    }
+
+    /// The highest revision that a client of this member has seen.
+    pub(in crate::consistent) fn revision_min(&self) -> u64 {
+        let seen = self.subscriptions().map_or(0, Subscriptions::revision_min);
+        seen.max(self.replica.revision())
+    }
+
+    /// See [`Subscriptions::raise_index`].
+    pub(in crate::consistent) fn raise_index(&mut self, part: &Part, deleted_until: u64) -> u64 {
+        let subscriptions = self.subscriptions_mut();
+        subscriptions.map_or(deleted_until, |it| it.raise_index(part, deleted_until))
     }
 
     /// Holds these parts from now on.
@@ -170,6 +204,8 @@ impl Follower {
         }
         self.poll = None;
         self.next_poll = None;
+        // Clients may have seen revisions that the partial replica has not reached.
+        self.wanted_revision = self.wanted_revision.max(self.revision_min());
         self.holding = if self.replica.revision() == 0 {
             // Before the first command, an empty store is complete.
             self.replica.install(ConsistentStore::default());
@@ -185,7 +221,7 @@ impl Follower {
         let Holding::Replacing(partial) = &self.holding else {
             return;
         };
-        if is_confirmed || self.replica.revision() >= partial.revision() {
+        if is_confirmed || self.replica.revision() >= partial.revision().max(self.wanted_revision) {
             partial.take_over(&self.replica);
             self.replica = partial.clone();
             self.holding = Holding::Full;
@@ -237,7 +273,11 @@ impl Follower {
         };
         subscriptions.time_page(&excerpt, time);
         let has_changes = excerpt.has_changes();
-        let is_published = subscriptions.receive(excerpt, &self.replica, now);
+        let Some(is_published) = subscriptions.receive(excerpt, &self.replica, now) else {
+            // The next poll names all parts.
+            self.poll = None;
+            return;
+        };
         let is_urgent = subscriptions.is_urgent();
 
         let is_new = before == Position::default();

@@ -1,7 +1,7 @@
 //! Cuts an [`Excerpt`] from a voter's replica. The work follows the size of the request and of the
 //! changes, not the number of keys.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -11,10 +11,11 @@ use thane_core::consistent::{
 };
 use thane_wire::wire::{Wire as _, Writer};
 
-use super::messages::{Cut, Delays, Excerpt, Group, HeldSession, OutcomePage, Range};
+use super::messages::{Cut, Delays, Excerpt, Group, HeldSession, OutcomePage, Range, Receipt};
 use super::sessions;
+use super::subscribers::{Admission, Subscribers};
 use crate::consistent::deletions::Deletions;
-use crate::topics::authority::wanted::{Ask, Segment, Wanted};
+use crate::topics::authority::wanted::{Amendment, Ask, Segment, Wanted};
 
 /// Maximum size of a response, before its last item. That item can be a value of 512 KiB, and a call
 /// carries little more than 1 MiB.
@@ -56,11 +57,73 @@ impl Room {
 }
 
 impl Source<'_> {
-    pub(in crate::consistent) fn cut(&self, position: Position, wanted: &Wanted) -> Excerpt {
-        let is_new = position == Position::default();
-        let is_reset = !is_new && !self.store.includes(position);
-        let known_epoch = (!is_new && !is_reset).then_some(position.epoch);
-        let delays = delays_in(self.store, wanted.parts());
+    /// Whether a replica has commands that this voter does not have.
+    fn is_reset(&self, position: Position) -> bool {
+        position != Position::default() && !self.store.includes(position)
+    }
+
+    /// Responds to a poll with an amendment. Its admission is `None` if the voter lacks the set.
+    pub(in crate::consistent) fn cut_amended(
+        &self,
+        position: Position,
+        wanted: &Wanted,
+        amendment: &Amendment,
+        admission: Option<&Admission>,
+        subscribers: &Subscribers,
+    ) -> Excerpt {
+        let kept = admission.filter(|it| it.is_kept);
+        let usable = kept.filter(|_| amendment.is_whole || !self.is_reset(position));
+        let suspects = usable.and_then(|it| subscribers.suspects(it, position.revision, amendment));
+        let mut receipt = Receipt {
+            is_kept: suspects.is_some(),
+            ..Receipt::default()
+        };
+        if !receipt.is_kept && !amendment.is_whole {
+            return Excerpt {
+                receipt: Some(receipt),
+                ..self.cut(position, &Wanted::default(), &[])
+            };
+        }
+
+        let named = amendment.additions(wanted).map(|(number, _)| number);
+        let named: BTreeSet<_> = named.collect();
+        let mut changed = Vec::new();
+        for (number, part) in suspects.into_iter().flatten() {
+            if !named.contains(&number) {
+                receipt.changed.push(number);
+                changed.push(Ask {
+                    part: part.clone(),
+                    segments: Vec::new(),
+                    digests: Vec::new(),
+                });
+            }
+        }
+        let mut excerpt = self.cut(position, wanted, &changed);
+        let mut asks = changed.iter().chain(&wanted.asks);
+        let cut_in = excerpt
+            .cut
+            .as_ref()
+            .and_then(|it| asks.nth(it.ask as usize));
+        if let Some(Part::Prefix(prefix)) = cut_in.map(|ask| &ask.part) {
+            receipt.cut_bytes = self.store.pairs_with(prefix).bytes() as u64;
+        }
+        excerpt.receipt = Some(receipt);
+        excerpt
+    }
+
+    /// Examines the `changed` parts, and then those that the poll names.
+    pub(in crate::consistent) fn cut(
+        &self,
+        position: Position,
+        wanted: &Wanted,
+        changed: &[Ask],
+    ) -> Excerpt {
+        let is_reset = self.is_reset(position);
+        let is_known = position != Position::default() && !is_reset;
+        let known_epoch = is_known.then_some(position.epoch);
+        let asks = || changed.iter().chain(&wanted.asks);
+        let delays = delays_in(self.store, asks().map(|ask| &ask.part));
+        let has_delays = !changed.is_empty() || digest_of_delays(&delays) != wanted.delays;
         let mut room = Room(wanted.bytes_max.clamp(1, PAGE_BYTES_MAX) as usize);
         let mut excerpt = Excerpt {
             summary: self.store.summary(known_epoch),
@@ -68,16 +131,17 @@ impl Source<'_> {
             sessions_changed: self.sessions_changed,
             is_reset,
             outcomes: self.outcomes(&wanted.outcomes, &mut room),
-            delays: (digest_of_delays(&delays) != wanted.delays).then(|| Delays {
+            delays: has_delays.then(|| Delays {
                 all: delays.into_iter().collect(),
             }),
             groups: Vec::new(),
             ranges: Vec::new(),
             cut: None,
+            receipt: None,
         };
 
         let whole = Segment::whole((!is_reset).then_some(position.revision));
-        for (ask, index) in wanted.asks.iter().zip(0..) {
+        for (ask, index) in asks().zip(0..) {
             excerpt.cut = if ask.part.text().is_some() {
                 let is_whole = is_reset || ask.segments.is_empty();
                 let segments = if is_whole { &whole } else { &ask.segments };

@@ -4,17 +4,20 @@
 //! for a while. Readers get a copy of the draft only when all loaded parts are at the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use memmap2::MmapMut;
 use thane_core::consistent::{ConsistentStore, Coverage, LockDelay, Pair, Part, SessionId};
 
 use super::messages::{Group, HeldSession, Range};
-use super::sessions;
+use super::{cut, sessions};
 use crate::consistent::EndedSession;
 
 /// Beyond this many changes, an [`Update`] wakes all watchers instead of listing the keys.
 const CHANGES_MAX: usize = 1 << 14;
+/// The values of a page get their own mapping above this size. Smaller ones would need too many.
+const MAPPED_BYTES_MIN: usize = 64 << 10;
 
 /// What readers and watchers need to know about the changes since the last copy.
 #[derive(Debug, Default)]
@@ -26,6 +29,8 @@ pub(in crate::consistent) struct Update {
     pub(in crate::consistent) replaced: BTreeMap<Arc<str>, u64>,
     pub(in crate::consistent) sessions: Vec<SessionId>,
     pub(in crate::consistent) ended: Vec<EndedSession>,
+    /// The parts that have been loaded, with their [revisions](Coverage), or evicted.
+    pub(in crate::consistent) coverage: BTreeMap<Part, Option<u64>>,
     /// See [`Excerpt`](super::Excerpt).
     pub(in crate::consistent) time: u64,
     pub(in crate::consistent) sessions_changed: u64,
@@ -35,6 +40,27 @@ pub(in crate::consistent) struct Update {
 pub(super) struct Draft {
     pub(super) store: ConsistentStore,
     pub(super) update: Update,
+}
+
+/// Moves the values of a large load into memory that returns to the system when they are dropped. The
+/// allocator would keep it for as long as any later allocation lives.
+fn map_values(pairs: &mut [Pair]) {
+    let size = pairs.iter().map(|pair| pair.value.len()).sum();
+    if size < MAPPED_BYTES_MIN {
+        return;
+    }
+    let Ok(mut map) = MmapMut::map_anon(size) else {
+        return;
+    };
+    let mut at = 0;
+    for pair in &*pairs {
+        map[at..][..pair.value.len()].copy_from_slice(&pair.value);
+        at += pair.value.len();
+    }
+    let mut values = Bytes::from_owner(map);
+    for pair in pairs {
+        pair.value = values.split_to(pair.value.len());
+    }
 }
 
 impl Draft {
@@ -76,9 +102,10 @@ impl Draft {
     }
 
     /// Applies the changes to a range. Nothing watches a part that is still loading.
-    pub(super) fn apply_range(&mut self, part: &Part, range: Range, is_loaded: bool) {
-        if let Some(text) = part.text().filter(|_| is_loaded) {
-            self.record(text, &range);
+    pub(super) fn apply_range(&mut self, part: &Part, mut range: Range, is_loaded: bool) {
+        match part.text() {
+            Some(text) if is_loaded => self.record(text, &range),
+            _ => map_values(&mut range.pairs),
         }
         if range.is_whole {
             for key in self.keys_missing_from(part, &range) {
@@ -118,29 +145,37 @@ impl Draft {
         keys.filter(|key| !is_listed(key)).cloned().collect()
     }
 
-    pub(super) fn set_delays(&mut self, delays: Vec<(Arc<str>, LockDelay)>) {
+    /// Replaces the lock delays in these parts.
+    pub(super) fn set_delays(&mut self, parts: &[Part], delays: Vec<(Arc<str>, LockDelay)>) {
         let delays = BTreeMap::from_iter(delays);
-        let before = self.store.set_delays(delays.clone());
-        let all = before.keys().chain(delays.keys());
-        let changed = all.filter(|key| before.get(*key) != delays.get(*key));
+        let before = cut::delays_in(&self.store, parts.iter());
+        let keys = before.keys().chain(delays.keys());
+        let changed = keys.filter(|key| before.get(*key) != delays.get(*key));
         self.update.keys.extend(changed.cloned());
+
+        let mut all = self.store.set_delays(BTreeMap::new());
+        for key in before.keys() {
+            all.remove(key);
+        }
+        all.extend(delays);
+        self.store.set_delays(all);
     }
 
-    /// Removes whatever these parts have brought, unless one of the remaining parts has it too.
-    pub(super) fn evict(&mut self, evicted: &[Part], remaining: &[&Part]) {
-        let mut wanted = Coverage::default();
-        for part in remaining {
-            wanted.insert(part, 0);
+    /// Removes whatever a part has brought, unless another that is `held` has it too. `inner` lists
+    /// those inside it.
+    pub(super) fn evict(&mut self, part: &Part, inner: &[Part], held: &Coverage) {
+        match part {
+            _ if held.contains(part) => {}
+            Part::Key(key) => self.evict_key(key),
+            Part::Prefix(prefix) => self.evict_prefix(prefix, inner),
+            _ => self.evict_sessions(part, held),
         }
-        for part in evicted.iter().filter(|part| !wanted.contains(part)) {
-            match part {
-                Part::Key(key) => self.evict_key(key),
-                Part::Prefix(prefix) => self.evict_prefix(prefix, remaining),
-                _ => self.evict_sessions(part, &wanted),
-            }
-        }
+    }
+
+    /// Removes the lock delays outside these parts.
+    pub(super) fn evict_delays(&mut self, held: &Coverage) {
         let mut delays = self.store.set_delays(BTreeMap::new());
-        delays.retain(|key, _| wanted.of_key(key).is_some());
+        delays.retain(|key, _| held.of_key(key).is_some());
         self.store.set_delays(delays);
     }
 
@@ -152,7 +187,7 @@ impl Draft {
     }
 
     /// Puts back what remains, because the prefix may have a million keys.
-    fn evict_prefix(&mut self, prefix: &str, remaining: &[&Part]) {
+    fn evict_prefix(&mut self, prefix: &str, inner: &[Part]) {
         let store = &self.store;
         let locks = store.cached_locks();
         let held =
@@ -161,12 +196,10 @@ impl Draft {
             .filter_map(|(_, key)| store.get(key))
             .cloned()
             .collect();
-        for part in remaining {
+        for part in inner {
             match part {
-                Part::Key(key) if key.starts_with(prefix) => kept.extend(store.get(key).cloned()),
-                Part::Prefix(inner) if inner.starts_with(prefix) => {
-                    kept.extend(store.list(inner, None).cloned());
-                }
+                Part::Key(key) => kept.extend(store.get(key).cloned()),
+                Part::Prefix(inner) => kept.extend(store.list(inner, None).cloned()),
                 _ => {}
             }
         }
@@ -191,12 +224,5 @@ impl Draft {
             }
             self.store.set_session(id, None);
         }
-    }
-
-    /// Returns a copy for readers, and the changes since the last one.
-    pub(super) fn copy(&mut self, coverage: Arc<Coverage>) -> (ConsistentStore, Update) {
-        let mut store = self.store.clone();
-        store.set_coverage(coverage);
-        (store, mem::take(&mut self.update))
     }
 }

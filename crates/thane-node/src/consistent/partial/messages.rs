@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thane_core::consistent::limits::{DELAYS_MAX, SESSIONS_MAX};
 use thane_core::consistent::{LockDelay, Outcome, Pair, Session, SessionId, Summary};
-use thane_wire::wire::{self, Most, Unbounded, Wire as _, Writer, wire};
+use thane_wire::wire::{self, Last, Most, Unbounded, Wire as _, Writer, wire};
 
 use crate::topics::authority::Assurance;
-use crate::topics::authority::wanted::OUTCOMES_MAX;
+use crate::topics::authority::wanted::{OUTCOMES_MAX, PARTS_MAX};
 
 /// The first byte of a response with an excerpt. Answers and the replies of a restore have lower ones.
 const EXCERPT: u8 = 30;
@@ -25,12 +25,26 @@ pub struct Excerpt {
     /// that it has no keys.
     pub(super) is_reset: bool,
     pub(super) outcomes: Vec<OutcomePage>,
-    /// All lock delays in the wanted parts, if they differ from the replica's.
+    /// All lock delays in the examined parts, if they may differ from the replica's.
     pub(super) delays: Option<Delays>,
     pub(super) groups: Vec<Group>,
     pub(super) ranges: Vec<Range>,
     /// Where the response became full, if it did.
     pub(super) cut: Option<Cut>,
+    /// `None` unless the poll had an amendment that the voter could read.
+    pub(super) receipt: Option<Receipt>,
+}
+
+/// The response to an [`Amendment`](crate::topics::authority::Amendment).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Receipt {
+    /// Whether the voter remembers the set. If not, it has examined only the parts that the poll names.
+    pub(super) is_kept: bool,
+    /// The numbers of the other parts that may have changed. They precede the asks, for the indexes in
+    /// this excerpt.
+    pub(super) changed: Vec<u64>,
+    /// The size of the prefix in which the response was cut.
+    pub(super) cut_bytes: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,7 +107,8 @@ pub(super) struct Cut {
 }
 
 wire! {
-    struct Excerpt { summary, time, sessions_changed, is_reset, outcomes: Most<OUTCOMES_MAX>, delays, groups: Unbounded, ranges: Unbounded, cut }
+    struct Excerpt { summary, time, sessions_changed, is_reset, outcomes: Most<OUTCOMES_MAX>, delays, groups: Unbounded, ranges: Unbounded, cut, receipt: Last }
+    struct Receipt { is_kept, changed: Most<{ 2 * PARTS_MAX }>, cut_bytes }
     struct Delays { all: Most<DELAYS_MAX> }
     struct OutcomePage { revision, outcome, is_last }
     struct Group { ask, number, sessions: Most<SESSIONS_MAX>, has_expired }
@@ -104,8 +119,12 @@ wire! {
 
 impl Excerpt {
     /// Whether the replica would change in more than its revision.
-    pub const fn has_changes(&self) -> bool {
-        let changes_holdings = self.is_reset || self.cut.is_some();
+    pub fn has_changes(&self) -> bool {
+        let has_suspects = self
+            .receipt
+            .as_ref()
+            .is_some_and(|it| !it.changed.is_empty());
+        let changes_holdings = self.is_reset || self.cut.is_some() || has_suspects;
         let changes_contents =
             self.delays.is_some() || !self.groups.is_empty() || !self.ranges.is_empty();
         changes_holdings || changes_contents || !self.outcomes.is_empty()

@@ -18,7 +18,7 @@ pub(super) fn groups(store: &ConsistentStore, part: &Part) -> Vec<Vec<SessionId>
             }
             groups
         }
-        Part::Summary | Part::Key(_) | Part::Prefix(_) => Vec::new(),
+        Part::Summary | Part::Key(_) | Part::Prefix(_) | Part::Changes(_) => Vec::new(),
     }
 }
 

@@ -14,25 +14,36 @@ use tokio::time::Instant;
 use super::*;
 use crate::consistent::{Replica, Scope};
 use crate::topics::authority::wanted::PARTS_MAX;
-use crate::topics::authority::{Assurance, Decided};
+use crate::topics::authority::{Assurance, Decided, Hints, Question};
 
 struct Pairing {
     voter: Replica,
+    /// The name under which the member knows the voter.
+    voter_name: &'static str,
+    /// Whether the voter ignores amendments, as in 0.1.4.
+    is_old: bool,
     member: Replica,
     subscriptions: Subscriptions,
     now: Instant,
-    /// The size of the responses so far.
+    /// The size of the responses so far, and of the requests.
     received: usize,
+    sent: usize,
+    /// A request that has not reached the voter yet.
+    delayed: Option<Bytes>,
 }
 
 impl Pairing {
     fn new() -> Self {
         let pairing = Self {
             voter: Replica::default(),
+            voter_name: "a",
+            is_old: false,
             member: Replica::partial(),
             subscriptions: Subscriptions::default(),
             now: Instant::now(),
             received: 0,
+            sent: 0,
+            delayed: None,
         };
         pairing.commit(&Command::Lead { epoch: 7 });
         pairing
@@ -66,27 +77,54 @@ impl Pairing {
         self.subscriptions.hold(parts, Linger::Long, self.now)
     }
 
-    fn respond(&mut self, bytes_max: u64) -> Bytes {
+    fn request(&mut self, bytes_max: u64) -> Bytes {
         self.subscriptions.cancel();
         self.subscriptions.evict(self.now, true);
-        let mut wanted = self.subscriptions.request(self.now);
-        wanted.bytes_max = bytes_max;
-        let wanted = thane_wire::wire::decode(&thane_wire::wire::encode(&wanted).into()).unwrap();
+        let mut hints = Hints::default();
+        self.subscriptions
+            .request(self.voter_name, &mut hints, self.now);
+        hints.wanted.as_mut().unwrap().bytes_max = bytes_max;
+        let position = self.subscriptions.position();
+        let request = hints.after(&Question::Follow {
+            position,
+            wait_ms: 0,
+        });
+        self.sent += request.len();
+        request
+    }
+
+    fn respond(&mut self, bytes_max: u64) -> Bytes {
+        let request = self.request(bytes_max);
+        self.serve(&request)
+    }
+
+    fn serve(&self, request: &Bytes) -> Bytes {
+        let (Question::Follow { position, .. }, hints) = Hints::split(request).unwrap() else {
+            panic!("not a poll");
+        };
+        let reader = super::Reader {
+            member: "member".to_owned(),
+            replica: 0,
+        };
+        let wanted = hints.wanted.unwrap();
+        let amendment = hints.amendment.as_ref().filter(|_| !self.is_old);
+        let poll = self
+            .voter
+            .begin_poll(&reader, position, &wanted, amendment, self.now);
         let assurance = Assurance {
             leader: "a".to_owned(),
             revision: 0,
             age_ms: 0,
             is_diverged: false,
         };
-        let excerpt = self.voter.excerpt(self.subscriptions.position(), &wanted);
-        excerpt.encode(&assurance)
+        poll.excerpt().encode(&assurance)
     }
 
     /// Returns whether readers got a new store.
     fn receive(&mut self, response: &Bytes) -> bool {
         self.received += response.len();
         let (_, excerpt) = Excerpt::in_response(response).unwrap().unwrap();
-        self.subscriptions.receive(excerpt, &self.member, self.now)
+        self.subscriptions.receive(excerpt, &self.member, self.now) == Some(true)
     }
 
     fn poll(&mut self, bytes_max: u64) -> bool {
@@ -117,7 +155,7 @@ fn contents(store: &ConsistentStore, part: &Part) -> String {
         Some(format!("{id} {session:?} {locks:?}"))
     };
     let found: Vec<_> = match part {
-        Part::Summary => Vec::new(),
+        Part::Summary | Part::Changes(_) => Vec::new(),
         Part::Key(key) => Vec::from_iter(store.get(key).map(|pair| format!("{pair:?}"))),
         Part::Prefix(prefix) => store
             .list(prefix, None)
@@ -160,6 +198,13 @@ enum Event {
     /// The member changes its holds while the response is in flight.
     PollAndHold(u64, Part),
     LosePoll,
+    /// A request stays in the network, and the one that was there arrives.
+    DelayPoll,
+    /// The member moves to a voter with the same keys, which may run 0.1.4.
+    Switch {
+        is_old: bool,
+        is_noticed: bool,
+    },
 }
 
 fn events() -> impl Strategy<Value = Vec<Event>> {
@@ -174,6 +219,7 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
             2 => id().prop_map(Part::Session),
             1 => "[mn]".prop_map(|member| Part::SessionsOf(member.into())),
             1 => Just(Part::Sessions),
+            1 => prefix().prop_map(Part::Changes),
         ]
     };
     let step = prop_oneof![
@@ -213,9 +259,14 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
         25 => bytes_max().prop_map(Event::Poll),
         4 => (bytes_max(), part()).prop_map(|(bytes, part)| Event::PollAndHold(bytes, part)),
         2 => Just(Event::LosePoll),
+        3 => Just(Event::DelayPoll),
+        2 => (0..4, any::<bool>()).prop_map(|(age, is_noticed)| Event::Switch { is_old: age == 0, is_noticed }),
     ];
     proptest::collection::vec(event, 1..150)
 }
+
+/// The last index of each listing, which outlasts its readers.
+type Indexes = BTreeMap<Scope, u64>;
 
 /// A client that holds a part, and what it saw last.
 struct Reader {
@@ -226,7 +277,7 @@ struct Reader {
 
 impl Reader {
     /// Compares the part with the voter's at the same revision. A change must raise the index.
-    fn check(&mut self, pairing: &Pairing, full: &ConsistentStore) {
+    fn check(&mut self, pairing: &Pairing, full: &ConsistentStore, indexes: &mut Indexes) {
         if !pairing.subscriptions.covers(&self.part) {
             assert!(
                 self.seen.is_none(),
@@ -246,6 +297,13 @@ impl Reader {
             .filter(|it| self.part.has_key(&it.key));
         let pairs: Vec<_> = pairs.cloned().collect();
         let ((), index) = pairing.member.read_scope(&scope, |_| ());
+        if matches!(scope, Scope::Prefix(_)) {
+            let earlier = indexes.insert(scope.clone(), index);
+            assert!(
+                Some(index) >= earlier,
+                "{scope:?}: {index} after {earlier:?}"
+            );
+        }
         if let Some((before, known)) = self.seen.replace((pairs.clone(), index)) {
             assert!(
                 before == pairs || index > known,
@@ -262,6 +320,7 @@ fn run(events: Vec<Event>) {
     // The full store at the revision of the partial one.
     let mut full = ConsistentStore::default();
     let mut has_restored = false;
+    let mut indexes = Indexes::new();
     for (event, epoch) in events.into_iter().chain([Event::Poll(0)]).zip(100..) {
         let mut is_published = false;
         match event {
@@ -313,18 +372,32 @@ fn run(events: Vec<Event>) {
                 is_published = pairing.receive(&response);
             }
             Event::LosePoll => _ = pairing.respond(1),
+            Event::DelayPoll => {
+                let request = pairing.request(1);
+                if let Some(earlier) = pairing.delayed.replace(request) {
+                    pairing.serve(&earlier);
+                }
+            }
+            Event::Switch { is_old, is_noticed } => {
+                pairing.voter.subscribers().clear();
+                pairing.is_old = is_old;
+                if is_noticed {
+                    pairing.voter_name = if pairing.voter_name == "a" { "b" } else { "a" };
+                }
+            }
         }
         if is_published {
             full = pairing.voter.read(Clone::clone);
             if std::mem::take(&mut has_restored) {
                 // Only a restore may lower an index.
+                indexes.clear();
                 for reader in &mut readers {
                     reader.seen = None;
                 }
             }
         }
         for reader in &mut readers {
-            reader.check(&pairing, &full);
+            reader.check(&pairing, &full, &mut indexes);
         }
     }
 
@@ -341,6 +414,8 @@ fn run(events: Vec<Event>) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(1000))]
+
     #[test]
     fn a_partial_replica_equals_the_filtered_full_one(events in events()) {
         run(events);
@@ -375,7 +450,7 @@ fn other_keys_and_sessions_cost_nothing() {
 
     pairing.received = 0;
     assert_eq!(pairing.settle(1000), 1);
-    assert!(pairing.received < 50, "{} bytes", pairing.received);
+    assert!(pairing.received < 55, "{} bytes", pairing.received);
 }
 
 #[test]
@@ -442,6 +517,7 @@ fn unused_parts_are_bounded_and_outlast_an_outage() {
         let _hold = pairing.hold(&Part::Key(number.to_string().into()));
         pairing.settle(1000);
     }
+    pairing.now += Duration::from_secs(1);
     pairing.settle(1000);
     assert_eq!(pairing.subscriptions.parts().count(), 128);
     assert!(pairing.subscriptions.covers(&Part::Key("999".into())));
@@ -449,6 +525,7 @@ fn unused_parts_are_bounded_and_outlast_an_outage() {
     pairing.now += Duration::from_secs(3600);
     pairing.subscriptions.evict(pairing.now, false);
     assert_eq!(pairing.subscriptions.parts().count(), 128);
+    pairing.now += Duration::from_secs(1);
     pairing.subscriptions.evict(pairing.now, true);
     assert!(pairing.subscriptions.is_idle());
 }
@@ -523,4 +600,112 @@ fn the_deletion_of_a_neighboring_tree_reloads_nothing() {
     pairing.transact(Step::DeleteTree("app/tmp/".into()));
     pairing.settle(100_000);
     assert!(pairing.received < 200, "{}", pairing.received);
+}
+
+fn watch_keys(pairing: &mut Pairing, count: usize) -> Vec<Hold> {
+    let watch = |number| {
+        let key = format!("config/service-{number}");
+        pairing.put(&key, 1);
+        pairing.hold(&Part::Key(key.into()))
+    };
+    let holds = (0..count).map(watch).collect();
+    pairing.settle(1 << 20);
+    holds
+}
+
+/// The bytes that an idle poll, a change and a first read take.
+fn costs(pairing: &mut Pairing) -> [usize; 3] {
+    let steps: [fn(&mut Pairing) -> Hold; 3] = [
+        |_| Hold::default(),
+        |pairing| {
+            pairing.put("config/service-0", 1);
+            Hold::default()
+        },
+        |pairing| pairing.hold(&Part::Key("new".into())),
+    ];
+    steps.map(|step| {
+        let before = pairing.sent + pairing.received;
+        let _hold = step(pairing);
+        assert_eq!(pairing.settle(1 << 20), 1);
+        pairing.sent + pairing.received - before
+    })
+}
+
+#[test]
+fn a_poll_costs_the_same_with_thousands_of_watches() {
+    let [few, many] = [1, 4000].map(|count| {
+        let mut pairing = Pairing::new();
+        let _holds = watch_keys(&mut pairing, count);
+        costs(&mut pairing)
+    });
+    for (few, many) in few.into_iter().zip(many) {
+        assert!(many <= few + 25, "{many} bytes, and {few} with one watch");
+    }
+}
+
+#[test]
+fn a_voter_without_room_still_serves_every_change_and_idle_members_free_theirs() {
+    let mut pairing = Pairing::new();
+    pairing.voter.subscribers().bytes_max = 10_000;
+    let mut holds = watch_keys(&mut pairing, 100);
+    assert!(pairing.subscriptions.is_turned_away());
+    assert_eq!(pairing.voter.subscribed_bytes().0, 0);
+    let revision = pairing.put("config/service-7", 1);
+    pairing.settle(1000);
+    let scope = Scope::Key("config/service-7".into());
+    assert_eq!(pairing.member.read_scope(&scope, |_| ()).1, revision);
+
+    holds.truncate(10);
+    pairing.now += Duration::from_secs(600);
+    pairing.settle(1000);
+    assert!(!pairing.subscriptions.is_turned_away());
+    assert!(pairing.voter.subscribed_bytes().0 > 0);
+    let later = pairing.now + Duration::from_secs(600);
+    pairing.voter.forget_idle_members(later);
+    assert_eq!(pairing.voter.subscribed_bytes().0, 0);
+}
+
+#[test]
+fn a_load_beyond_the_memory_fails_after_one_page_and_displaces_nothing() {
+    let mut pairing = Pairing::new();
+    pairing.subscriptions.limit_memory(100_000);
+    for (directory, count) in [("old", 60), ("new", 60), ("huge", 200)] {
+        (0..count).for_each(|n| _ = pairing.put(&format!("{directory}/{n}"), 1000));
+    }
+    let [old, new, huge] = ["old/", "new/", "huge/"].map(|it| Part::Prefix(it.into()));
+    drop(pairing.hold(&old));
+    pairing.settle(10_000);
+
+    let _huge = pairing.hold(&huge);
+    assert_eq!(pairing.settle(10_000), 1);
+    assert!(pairing.subscriptions.oversized(&[huge]).is_some());
+    assert!(pairing.subscriptions.covers(&old));
+    assert_eq!(pairing.member.read(|it| it.cached_pairs().len()), 60);
+
+    let _new = pairing.hold(&new);
+    pairing.settle(10_000);
+    assert!(pairing.subscriptions.covers(&new) && !pairing.subscriptions.covers(&old));
+    let _old = pairing.hold(&old);
+    pairing.settle(10_000);
+    assert!(pairing.subscriptions.oversized(&[old]).is_some());
+}
+
+#[test]
+fn a_key_never_loads_from_before_the_members_own_write() {
+    let mut pairing = Pairing::new();
+    let key = Part::Key("own".into());
+    // The leader has committed the write, and this voter has yet to apply it.
+    let written = pairing.voter.revision() + 1;
+    assert!(
+        !pairing
+            .subscriptions
+            .note_seen(std::slice::from_ref(&key), written)
+    );
+    let _hold = pairing.hold(&key);
+    pairing.poll(1000);
+    assert!(!pairing.subscriptions.covers(&key));
+    pairing.put("own", 1);
+    pairing.poll(1000);
+    assert!(pairing.member.read(|store| store.get("own").is_some()));
+    assert!(pairing.subscriptions.note_seen(&[key], written + 1));
 }

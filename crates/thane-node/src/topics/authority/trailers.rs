@@ -8,7 +8,7 @@ use thane_core::consistent::{Position, SessionId};
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form as _, Last, Most, Reader, Wire, Writer, wire};
 
-use super::{Answer, Question, SessionReport, Wanted, WriteMark};
+use super::{Amendment, Answer, Question, SessionReport, Wanted, WriteMark};
 
 /// The tag of a question that a voter relays to the leader. The member's question follows
 /// unchanged.
@@ -51,6 +51,13 @@ pub struct Hints {
     pub part_bytes: Option<u32>,
     /// The last write that the member knows in this group.
     pub last_write: Option<WriteMark>,
+    /// Whether the member's replica applies transactions that
+    /// [skip](crate::consistent::Command::allow_skipping) unchanged values.
+    pub applies_skipping: bool,
+    /// Whether the response to a write should have the [`Outcomes`](super::Outcomes).
+    pub wants_outcomes: bool,
+    /// Asks the voter to remember the `wanted` parts.
+    pub amendment: Option<Amendment>,
 }
 
 /// A voter's evidence that its replica is current.
@@ -81,7 +88,8 @@ impl Wire for Hints {
         self.unreachable.write(w);
 
         let flags = [self.applies_large, self.applies_capacity, self.can_share];
-        let is_longer = self.part_bytes.is_some() || self.last_write.is_some();
+        let is_longest = self.applies_skipping || self.wants_outcomes || self.amendment.is_some();
+        let is_longer = self.part_bytes.is_some() || self.last_write.is_some() || is_longest;
         let is_long = self.accepts_stale || self.wanted.is_some() || is_longer;
         if self.sessions.is_empty() && !is_long {
             let count = flags.iter().rposition(|flag| *flag).map_or(0, |at| at + 1);
@@ -98,7 +106,13 @@ impl Wire for Hints {
         if is_longer {
             self.part_bytes.write(w);
         }
-        <Last>::write(&self.last_write, w);
+        if !is_longest {
+            return <Last>::write(&self.last_write, w);
+        }
+        self.last_write.write(w);
+        self.applies_skipping.write(w);
+        self.wants_outcomes.write(w);
+        <Last>::write(&self.amendment, w);
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
@@ -114,6 +128,9 @@ impl Wire for Hints {
             wanted: <Last>::read(r, "wanted")?,
             part_bytes: <Last>::read(r, "part_bytes")?,
             last_write: <Last>::read(r, "last_write")?,
+            applies_skipping: <Last>::read(r, "applies_skipping")?,
+            wants_outcomes: <Last>::read(r, "wants_outcomes")?,
+            amendment: <Last>::read(r, "amendment")?,
         })
     }
 }

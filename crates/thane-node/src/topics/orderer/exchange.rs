@@ -20,9 +20,6 @@ const SMALL_REQUEST_BYTES_MAX: usize = 32 << 10;
 /// The lowest expected share of a busy link to the voters, in bytes per second. Only a paced stream
 /// shows whether a request is moving, and voters of earlier releases have none.
 const BANDWIDTH_MIN: u32 = 40_000;
-/// How often a renewal on a detour checks whether it is waiting behind a large response. This is
-/// little even for a lease of a few seconds.
-const DETOUR_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The time from a renewal to its copy. A queue that overflows drops packets for seconds, so the copy
 /// is as late as a round trip of 3 s allows within a renewal's 5 s.
 const COPY_DELAY: Duration = Duration::from_millis(1500);
@@ -40,21 +37,12 @@ struct Overdue<'a> {
     call: Pending<'a>,
     /// The voter that the proposer has chosen, which a copy reaches through another voter.
     voter: String,
-    is_on_detour: bool,
-}
-
-/// How the wait for a call has ended.
-enum Ending {
-    Response(Result<Bytes, CallError>),
-    TimedOut,
-    /// A detour has found a large response in its way.
-    Blocked,
 }
 
 /// The callers of a batch. Writes and renewals treat their outcomes differently.
 pub(super) trait Callers<T> {
     /// Sees each response before the proposer does.
-    fn inspect(&mut self, _proposer: &mut Proposer<T>, _response: &Result<Bytes, CallError>) {}
+    fn inspect(&mut self, proposer: &mut Proposer<T>, response: &Result<Bytes, CallError>);
 
     /// Returns the publisher identity that replaces this one.
     async fn replace_sender(&mut self, before: Sender) -> Result<Sender, CommandError>;
@@ -121,13 +109,8 @@ impl Node {
         overdue: &mut Vec<Overdue<'a>>,
         callers: &mut impl Callers<T>,
     ) {
-        let is_on_detour = proposer.is_on_detour();
         let service = service(voters.group);
-        let line = if is_on_detour {
-            out_of_band_line(service)
-        } else {
-            line_for(service, &request)
-        };
+        let line = line_for(service, &request);
         let timeout = timeout_for(&request, CALL_TIMEOUT);
         let silence_max = proposer.time_left(Instant::now());
         let mut call = match self.start_call(line, &voter, service, request).await {
@@ -135,35 +118,19 @@ impl Node {
             Err(error) => return proposer.receive(Instant::now(), voter, Err(error)),
         };
 
-        let ending = async {
-            if is_on_detour && let Some(ending) = self.watch_detour(&mut call).await {
-                return ending;
-            }
-            let response = call.patient_response(timeout, silence_max).await;
-            response.map_or(Ending::TimedOut, Ending::Response)
-        };
-        let ending = tokio::select! {
+        let response = tokio::select! {
             biased;
-            ending = ending => ending,
-            () = self.marked(&voter, voters.names) => Ending::TimedOut,
+            response = call.patient_response(timeout, silence_max) => response,
+            () = self.marked(&voter, voters.names) => None,
             () = self.other_success(&voter, overdue, proposer, callers) => return,
         };
-        match ending {
-            Ending::Response(response) => {
-                callers.inspect(proposer, &response);
-                return proposer.receive(Instant::now(), voter, response);
-            }
-            Ending::TimedOut => {
-                proposer.receive(Instant::now(), voter.clone(), Err(call.timed_out()));
-            }
-            Ending::Blocked => proposer.end_detour(),
+        if let Some(response) = response {
+            callers.inspect(proposer, &response);
+            return proposer.receive(Instant::now(), voter, response);
         }
+        proposer.receive(Instant::now(), voter.clone(), Err(call.timed_out()));
         if proposer.accepts_late_responses() {
-            overdue.push(Overdue {
-                call,
-                voter,
-                is_on_detour,
-            });
+            overdue.push(Overdue { call, voter });
         }
     }
 
@@ -201,22 +168,7 @@ impl Node {
         Some(Overdue {
             call,
             voter: voter.to_owned(),
-            is_on_detour: false,
         })
-    }
-
-    /// Waits for a call on the connection of the replica's polls. Returns `None` after the usual timeout.
-    async fn watch_detour(&self, call: &mut Pending<'_>) -> Option<Ending> {
-        let until = Instant::now() + CALL_TIMEOUT;
-        while Instant::now() < until {
-            if let Some(response) = self.within(DETOUR_CHECK_INTERVAL, call.response()).await {
-                return Some(Ending::Response(response));
-            }
-            if Box::pin(call.is_behind_transfer()).await {
-                return Some(Ending::Blocked);
-            }
-        }
-        None
     }
 
     /// Sends a request to one voter, outside any batch.
@@ -290,7 +242,7 @@ async fn late_success<T>(
         let late = overdue.swap_remove(position);
         callers.inspect(proposer, &response);
         if proposer.is_idle() {
-            return proposer.responded_late(&late.voter, late.is_on_detour);
+            return proposer.responded_late(&late.voter);
         }
     }
     std::future::pending::<()>().await;

@@ -17,8 +17,9 @@ use super::batching::Batching;
 use super::exchange::Callers;
 use super::proposer::{OUTAGE_TIMEOUT, Proposal, Proposer};
 use super::{BATCH_BYTES_MAX, POLL_INTERVAL, SWEEP_INTERVAL, WAITING_MAX, Waiting};
+use crate::calls::CallError;
 use crate::node::{Inner, Node};
-use crate::topics::authority::{Card, KEYS_TOPIC, Past, Reply, Request, name};
+use crate::topics::authority::{Card, KEYS_TOPIC, Outcomes, Past, Reply, Request, name};
 use crate::topics::{Published, Sender};
 
 /// How long the result of a check for a distrusted key or for reused numbers is valid.
@@ -156,12 +157,14 @@ impl Client {
         } else {
             BTreeMap::new()
         };
+        proposer.want_outcomes(batch.iter().any(|it| it.caller.command_outcome.is_some()));
         proposer.propose(sender, card.voters.clone(), batch);
         let group = self.group;
         let mut publishers = Publishers {
             node,
             client: self,
             known_ends,
+            outcomes: Outcomes::default(),
         };
         node.finish_batch(proposer, group, &card.voters, &mut publishers)
             .await;
@@ -285,9 +288,15 @@ struct Publishers<'a> {
     client: &'a mut Client,
     /// See [`Client::ends`].
     known_ends: BTreeMap<u64, u64>,
+    outcomes: Outcomes,
 }
 
 impl Callers<Waiting> for Publishers<'_> {
+    fn inspect(&mut self, _proposer: &mut Proposer<Waiting>, response: &Result<Bytes, CallError>) {
+        let outcomes = response.as_ref().ok().and_then(Outcomes::in_response);
+        self.outcomes = outcomes.unwrap_or_default();
+    }
+
     async fn replace_sender(&mut self, before: Sender) -> Result<Sender, CommandError> {
         let renew = Request::Renew {
             before: before.life,
@@ -298,7 +307,14 @@ impl Callers<Waiting> for Publishers<'_> {
         Ok(self.node.routes(Vec::new()).await?.0)
     }
 
-    async fn commit(&mut self, sender: Sender, numbered: Vec<(Proposal<Waiting>, u64)>) {
+    async fn commit(&mut self, sender: Sender, mut numbered: Vec<(Proposal<Waiting>, u64)>) {
+        for (proposal, revision) in &mut numbered {
+            let receiver = proposal.caller.command_outcome.take();
+            if let Some((receiver, outcome)) = receiver.zip(self.outcomes.take(*revision)) {
+                // The caller may have given up.
+                _ = receiver.send(outcome);
+            }
+        }
         self.client
             .acknowledge(self.node, &sender, &self.known_ends, numbered)
             .await;

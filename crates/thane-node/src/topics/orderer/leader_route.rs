@@ -9,7 +9,6 @@ use thane_core::Error;
 use thane_core::consistent::SessionId;
 use tokio::time::Instant;
 
-use super::detour::Detour;
 use crate::Backoff;
 use crate::calls::CallError;
 use crate::driver::events::Marks;
@@ -49,9 +48,8 @@ pub(super) struct LeaderRoute {
     last_write: LastWrite,
     /// The write that the last request has reported.
     reported: Option<WriteMark>,
-    detour: Detour,
-    /// Whether the last request has taken the detour.
-    is_on_detour: bool,
+    /// See [`Hints::wants_outcomes`].
+    pub(super) wants_outcomes: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -72,36 +70,11 @@ pub(super) enum Failed {
 }
 
 impl LeaderRoute {
-    /// Creates a route that takes a [detour](super::detour) after each change of leader.
-    pub(super) fn with_detours(seed: u32) -> Self {
-        Self {
-            detour: Detour::new(seed),
-            ..Self::default()
-        }
-    }
-
-    /// Sets the voter through which a detour leads.
-    pub(super) fn set_relay(&mut self, voter: Option<String>) {
-        self.detour.set_via(voter);
-    }
-
-    pub(super) const fn is_on_detour(&self) -> bool {
-        self.is_on_detour
-    }
-
-    /// Sends the next request directly, without holding the detour's failure against its voter.
-    pub(super) const fn end_detour(&mut self) {
-        self.detour.end();
-    }
-
     /// Handles a voter whose successful response has arrived after the timeout. The line was slow, so
     /// there is no reason to avoid that voter.
-    pub(super) fn responded_late(&mut self, voter: &str, was_on_detour: bool) {
+    pub(super) fn responded_late(&mut self, voter: &str) {
         self.silent.remove(voter);
-        if !was_on_detour {
-            self.detour.end();
-            self.leader = Some(voter.to_owned());
-        }
+        self.leader = Some(voter.to_owned());
     }
 
     /// Makes the requests report the member's last write, and the responses update it.
@@ -121,9 +94,6 @@ impl LeaderRoute {
         if (has_changed || self.leader.is_none()) && !self.avoids(&leader, now) {
             self.leader = Some(leader.clone());
         }
-        if has_changed && self.suggested.is_some() {
-            self.detour.begin(now);
-        }
         self.suggested = Some(leader);
     }
 
@@ -141,17 +111,8 @@ impl LeaderRoute {
         highest_revision: u64,
     ) -> (String, Bytes) {
         self.reported = self.last_write.get();
-        let relay = self.detour.next(now);
-        let relay = relay.filter(|voter| !self.avoids(voter, now));
-        self.is_on_detour = relay.is_some();
-        let (voter, unreachable) = match relay {
-            // A voter relays only to a leader that the request names.
-            Some(voter) => (
-                voter,
-                self.leader.as_ref().or(self.unreachable.as_ref()).cloned(),
-            ),
-            None => (self.choose(voters, now), self.unreachable.clone()),
-        };
+        let voter = self.choose(voters, now);
+        let unreachable = self.unreachable.clone();
         (voter, self.encode(question, unreachable, highest_revision))
     }
 
@@ -167,6 +128,7 @@ impl LeaderRoute {
             unreachable,
             sessions: self.sessions.clone(),
             last_write: self.reported,
+            wants_outcomes: self.wants_outcomes,
             ..Hints::default()
         };
         hints.after(question)
@@ -245,18 +207,13 @@ impl LeaderRoute {
                 }
                 self.unreachable = Some(voter);
                 self.leader = referrer;
-                self.detour.begin(now);
                 return Err(Failed::Silent {
                     problem: error.to_string(),
                     may_have_arrived: !error.is_certain(),
                 });
             }
         };
-        if self.is_on_detour {
-            self.responded_on_detour(now, answer.as_ref().ok());
-        } else {
-            self.responded(now, voter, answer.as_ref().ok());
-        }
+        self.responded(now, voter, answer.as_ref().ok());
         answer.map_err(Failed::Refused)
     }
 
@@ -293,25 +250,6 @@ impl LeaderRoute {
                 .silent
                 .get(voter)
                 .is_some_and(|silence| now < silence.avoided_until)
-    }
-
-    fn responded_on_detour(&mut self, now: Instant, answer: Option<&Answer>) {
-        match answer {
-            Some(Answer::Led(Some(leader))) => {
-                let named = self.leader.take().or_else(|| self.unreachable.clone());
-                if named.as_ref() != Some(leader) {
-                    self.detour.note_progress();
-                }
-                if self.avoids(leader, now) {
-                    self.unreachable = Some(leader.clone());
-                } else {
-                    self.leader = Some(leader.clone());
-                }
-            }
-            Some(Answer::Led(None)) => {}
-            Some(Answer::NoQuorum { .. }) | None => self.detour.end(),
-            Some(_) => self.detour.note_progress(),
-        }
     }
 
     fn responded(&mut self, now: Instant, voter: String, answer: Option<&Answer>) {
@@ -383,55 +321,6 @@ mod tests {
         route.responded(now, "b".into(), Some(&Answer::Done));
         route.suggest("c".into(), now);
         assert_eq!(route.choose(&voters, now), "c");
-    }
-
-    /// Sends a request to voters whose leader is `leader`. Returns its receiver, and whether it was
-    /// handled. The voter `a` is down.
-    fn attempt(route: &mut LeaderRoute, leader: Option<&str>, now: Instant) -> (String, bool) {
-        let voters = ["a", "b", "c"].map(str::to_owned);
-        let (voter, request) = route.request(now, &voters, &Question::Status, 0);
-        let named = Hints::split(&request).unwrap().1.unreachable;
-        let reaches = |leader| voter == leader || named.as_deref() == Some(leader);
-        let is_handled = voter != "a" && leader.is_some_and(reaches);
-        let response = match voter.as_str() {
-            "a" => Err(CallError::NoAnswer(voter.clone())),
-            _ if is_handled => Ok(Answer::Done.encode()),
-            _ => Ok(Answer::Led(leader.map(str::to_owned)).encode()),
-        };
-        route.receive(now, &voters, voter.clone(), response);
-        (voter, is_handled)
-    }
-
-    /// A route whose replica polls `b`, and whose leader `a` has just failed.
-    fn route_after_failure(now: Instant) -> LeaderRoute {
-        let mut route = LeaderRoute::with_detours(1);
-        route.set_relay(Some("b".into()));
-        route.suggest("a".into(), now);
-        assert_eq!(attempt(&mut route, None, now), ("a".into(), false));
-        route
-    }
-
-    #[test]
-    fn the_replicas_voter_relays_to_a_new_leader_for_a_while() {
-        let start = Instant::now();
-        let mut route = route_after_failure(start);
-        let mut at =
-            |second, leader| attempt(&mut route, leader, start + Duration::from_secs(second));
-        assert_eq!(at(0, None), ("b".into(), false));
-        assert_eq!(at(0, Some("c")), ("b".into(), false));
-        assert_eq!(at(0, Some("c")), ("b".into(), true));
-        assert_eq!(at(5, Some("c")), ("b".into(), true));
-        assert_eq!(at(30, Some("c")), ("c".into(), true));
-    }
-
-    #[test]
-    fn a_detour_without_progress_ends_within_a_second() {
-        let start = Instant::now();
-        let mut route = route_after_failure(start);
-        attempt(&mut route, None, start);
-        assert!(route.is_on_detour());
-        attempt(&mut route, None, start + Duration::from_secs(1));
-        assert!(!route.is_on_detour());
     }
 
     #[test]

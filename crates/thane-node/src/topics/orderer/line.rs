@@ -14,10 +14,8 @@
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use thane_core::consistent::{Command, Step};
 use tokio::time::Instant;
 
 /// How long a place may stay empty. A server holds a request back for at most this long.
@@ -44,17 +42,7 @@ pub(crate) enum Turn {
     /// The write leaves in order, but the place stays, because another write may have to follow
     /// before any later one.
     More,
-    /// The write only checks that the keys already have the values of its effect. It may leave ahead
-    /// of earlier writes that cannot change the result, so that concurrent probes share a round trip.
-    /// The place stays for the real write, or for a [`Turn::Confirm`].
-    Probe,
-    /// The write changes nothing, and follows a successful probe. Its commit shows that the writes
-    /// which the probe has passed are final. If there are none, it is not sent.
-    Confirm,
 }
-
-/// The command that a place will apply, or `None` if it writes to a topic.
-pub(crate) type Effect = Option<Arc<Command>>;
 
 /// The right to a place. Each request has one.
 #[derive(Debug)]
@@ -94,14 +82,6 @@ impl Claim {
     }
 }
 
-/// A write that has reached the front of the line.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Departure<W> {
-    Send(W),
-    /// A [`Turn::Confirm`] that succeeds without being sent.
-    Skip(W),
-}
-
 #[derive(Debug)]
 pub(super) struct Line<W> {
     places: BTreeMap<u64, Place<W>>,
@@ -109,35 +89,25 @@ pub(super) struct Line<W> {
     issued: u64,
     /// The highest number from which a write has left.
     passed: u64,
-    /// The probes up to this number have been examined for leaving early.
-    scanned: u64,
-    /// The number of writes that have left and may change something.
-    changes: u64,
     /// The number of places that have a write.
     filled: usize,
 }
 
 #[derive(Debug)]
 struct Place<W> {
-    write: Option<(W, Turn)>,
-    /// `None` until the place has had a write.
-    effect: Option<Effect>,
+    write: Option<W>,
     /// Whether the claim still needs the place once its write has left.
     is_claimed: bool,
     /// When the place was taken, or its last write left.
     since: Instant,
-    /// The value of [`Line::changes`] when the probe of this place left.
-    probed_at: Option<u64>,
 }
 
 impl<W> Place<W> {
     const fn new(now: Instant) -> Self {
         Self {
             write: None,
-            effect: None,
             is_claimed: true,
             since: now,
-            probed_at: None,
         }
     }
 }
@@ -148,8 +118,6 @@ impl<W> Default for Line<W> {
             places: BTreeMap::new(),
             issued: 0,
             passed: 0,
-            scanned: 0,
-            changes: 0,
             filled: 0,
         }
     }
@@ -199,15 +167,11 @@ impl<W> Line<W> {
         if claim.if_overtaken == IfOvertaken::Refuse && self.passed > claim.number {
             return Err(Overtaken);
         }
-        self.reopen(claim, now);
-        Ok(())
-    }
-
-    fn reopen(&mut self, claim: &mut Claim, now: Instant) {
         let place = self.places.entry(claim.number);
         place.or_insert_with(|| Place::new(now)).is_claimed = true;
         claim.standing = Standing::InLine;
         claim.if_overtaken = IfOvertaken::Refuse;
+        Ok(())
     }
 
     /// Ends a claim. A write that is in its place stays there.
@@ -234,8 +198,8 @@ impl<W> Line<W> {
     pub(super) fn fill(
         &mut self,
         claim: &mut Claim,
-        (write, turn): (W, Turn),
-        effect: Effect,
+        write: W,
+        turn: Turn,
         now: Instant,
     ) -> Result<(), Overtaken> {
         let is_occupied = |place: &Place<W>| place.write.is_some();
@@ -243,18 +207,13 @@ impl<W> Line<W> {
             self.give_up(claim);
             *claim = self.claim(now);
         }
-        if turn == Turn::Confirm {
-            // It changes nothing, so it does no harm after a later write.
-            self.reopen(claim, now);
-        }
         self.return_to_place(claim, now)?;
 
         let place = self.places.entry(claim.number);
         let place = place.or_insert_with(|| Place::new(now));
-        place.write = Some((write, turn));
-        place.effect = Some(effect);
+        place.write = Some(write);
         self.filled += 1;
-        if matches!(turn, Turn::Last | Turn::Confirm) {
+        if turn == Turn::Last {
             place.is_claimed = false;
             claim.standing = Standing::Spent;
         }
@@ -279,56 +238,16 @@ impl<W> Line<W> {
     }
 
     /// Returns the next write that may leave.
-    pub(super) fn pop(&mut self, now: Instant) -> Option<Departure<W>> {
-        let (&first, place) = self.places.first_key_value()?;
-        let number = match place.write {
-            Some(_) => first,
-            None => self.next_early_probe()?,
-        };
-
-        let place = self.places.get_mut(&number)?;
-        let (write, turn) = place.write.take()?;
-        let has_passed_nothing = place.probed_at == Some(self.changes);
-        place.since = now;
-        match turn {
-            Turn::Last | Turn::More => self.changes += 1,
-            Turn::Probe => place.probed_at = Some(self.changes),
-            Turn::Confirm => {}
-        }
-        if !place.is_claimed {
-            self.places.remove(&number);
-        }
+    pub(super) fn pop(&mut self, now: Instant) -> Option<W> {
+        let mut first = self.places.first_entry()?;
+        let write = first.get_mut().write.take()?;
+        first.get_mut().since = now;
         self.filled -= 1;
-        self.passed = self.passed.max(number);
-
-        Some(if turn == Turn::Confirm && has_passed_nothing {
-            Departure::Skip(write)
-        } else {
-            Departure::Send(write)
-        })
-    }
-
-    /// Finds a probe whose result no earlier place can change. Each probe is examined only once, so
-    /// a long line costs no more than its probes.
-    fn next_early_probe(&mut self) -> Option<u64> {
-        for (&number, place) in self.places.range(self.scanned + 1..) {
-            // No probe can pass a write that is not known yet.
-            let effect = place.effect.as_ref()?;
-            self.scanned = number;
-            if matches!(place.write, Some((_, Turn::Probe))) && self.is_undisturbed(number, effect)
-            {
-                return Some(number);
-            }
+        self.passed = self.passed.max(*first.key());
+        if !first.get().is_claimed {
+            first.remove();
         }
-        None
-    }
-
-    fn is_undisturbed(&self, number: u64, probe: &Effect) -> bool {
-        let mut earlier = self.places.range(..number);
-        earlier.all(|(_, place)| {
-            let effect = place.effect.as_ref();
-            effect.is_some_and(|effect| !disturbs(effect, probe))
-        })
+        Some(write)
     }
 
     /// Removes the places that have been empty for too long. Returns whether there were any.
@@ -343,7 +262,7 @@ impl<W> Line<W> {
     pub(super) fn extract(&mut self, now: Instant, is_obsolete: impl Fn(&W) -> bool) -> Vec<W> {
         let mut obsolete = Vec::new();
         self.places.retain(|_, place| {
-            let Some((write, _)) = place.write.take_if(|(write, _)| is_obsolete(write)) else {
+            let Some(write) = place.write.take_if(|write| is_obsolete(write)) else {
                 return true;
             };
             obsolete.push(write);
@@ -352,39 +271,5 @@ impl<W> Line<W> {
         });
         self.filled -= obsolete.len();
         obsolete
-    }
-}
-
-/// Whether a write may change a key that a probe checks.
-fn disturbs(write: &Effect, probe: &Effect) -> bool {
-    let Some(Command::Transact(checked)) = probe.as_deref() else {
-        return true;
-    };
-    match write.as_deref() {
-        None | Some(Command::Open { .. }) => false,
-        // An equal step leaves the value that the probe expects.
-        Some(Command::Transact(steps)) => checked.iter().any(|checked| {
-            let mut others = steps.iter().filter(|step| *step != checked);
-            written_key(checked).is_none_or(|key| others.any(|step| changes(step, key)))
-        }),
-        // The end of a session changes whichever keys it holds.
-        Some(_) => true,
-    }
-}
-
-fn written_key(step: &Step) -> Option<&str> {
-    match step {
-        Step::Put { key, .. }
-        | Step::Acquire { key, .. }
-        | Step::Release { key, .. }
-        | Step::Delete { key, .. } => Some(key),
-        Step::DeleteTree(_) | Step::Get(_) | Step::GetTree(_) | Step::Check { .. } => None,
-    }
-}
-
-fn changes(step: &Step, key: &str) -> bool {
-    match step {
-        Step::DeleteTree(prefix) => key.starts_with(&**prefix),
-        step => written_key(step) == Some(key),
     }
 }

@@ -180,7 +180,6 @@ impl<T> Proposer<T> {
         Self {
             is_registered: true,
             purpose: Purpose::Renewals,
-            route: LeaderRoute::with_detours(sender.life),
             ..Self::new(sender)
         }
     }
@@ -231,20 +230,9 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Tells the proposer which voter this member's partial replica polls. That voter relays renewals
-    /// for a while after an election.
-    pub fn set_relay(&mut self, voter: Option<String>) {
-        self.route.set_relay(voter);
-    }
-
-    /// Whether the last [`Action::Call`] belongs on the connection of the replica's polls.
-    pub const fn is_on_detour(&self) -> bool {
-        self.route.is_on_detour()
-    }
-
-    /// Abandons the last [`Action::Call`], which was a detour. The next one is direct.
-    pub(super) const fn end_detour(&mut self) {
-        self.route.end_detour();
+    /// Sets whether the next requests ask for the outcomes of their commands.
+    pub(super) const fn want_outcomes(&mut self, wants_outcomes: bool) {
+        self.route.wants_outcomes = wants_outcomes;
     }
 
     /// Whether a call that has timed out may still [end the batch](Proposer::take_renewed).
@@ -258,8 +246,8 @@ impl<T> Proposer<T> {
     }
 
     /// Replaces [`Proposer::receive`] if such a call has ended the batch.
-    pub(super) fn responded_late(&mut self, voter: &str, was_on_detour: bool) {
-        self.route.responded_late(voter, was_on_detour);
+    pub(super) fn responded_late(&mut self, voter: &str) {
+        self.route.responded_late(voter);
     }
 
     /// The time until the batch fails.
@@ -359,9 +347,9 @@ impl<T> Proposer<T> {
     }
 
     /// Whether the last [`Action::Call`] can have a [copy](Proposer::copy). Only renewals are safe to
-    /// repeat, and a detour already uses the connection that the copy would take.
+    /// repeat.
     pub(super) fn may_need_copy(&self) -> bool {
-        self.purpose == Purpose::Renewals && !self.is_on_detour()
+        self.purpose == Purpose::Renewals
     }
 
     fn question(&self) -> Question {

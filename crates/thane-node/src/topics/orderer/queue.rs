@@ -9,7 +9,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::line::{Claim, Departure, Effect, IfOvertaken, Line, Overtaken, Turn};
+use super::line::{Claim, IfOvertaken, Line, Overtaken, Turn};
 use super::proposer::{RETRY_DELAY, TIMEOUT};
 use super::routing::route_all;
 use super::{Orderer, Patience, SWEEP_INTERVAL, WAITING_MAX, Waiting};
@@ -151,13 +151,6 @@ impl Ticket {
         self.0.is_kept.store(true, Ordering::Relaxed);
     }
 
-    /// Frees the place that a [`Turn::More`] has kept, unless it is kept for retries.
-    pub(crate) fn finish_write(&self) {
-        if !self.0.is_kept.load(Ordering::Relaxed) {
-            self.give_up();
-        }
-    }
-
     /// Lets a write that was refused as overloaded be repeated in its original position.
     pub fn revive(&self) {
         lock(&self.0.claim).revive();
@@ -201,12 +194,7 @@ impl Ticket {
     }
 
     /// Puts a write into this ticket's place. It stays there even if the caller goes away.
-    pub(super) fn submit(
-        &self,
-        write: Waiting,
-        turn: Turn,
-        effect: Effect,
-    ) -> Result<(), CommandError> {
+    pub(super) fn submit(&self, write: Waiting, turn: Turn) -> Result<(), CommandError> {
         let Shared {
             node,
             is_kept,
@@ -228,7 +216,7 @@ impl Ticket {
         let now = write.since;
         let filled = self
             .0
-            .update(|line, claim| line.fill(claim, (write, turn), effect, now));
+            .update(|line, claim| line.fill(claim, write, turn, now));
         filled.map_err(|Overtaken| {
             node.count_dropped_write();
             node.layer_error(Error::overloaded(
@@ -281,16 +269,13 @@ impl Departures {
         let now = Instant::now();
         let before = writes.len();
         while writes.len() < WAITING_MAX
-            && let Some(departure) = line.pop(now)
+            && let Some(write) = line.pop(now)
         {
-            match departure {
-                // The wait behind earlier writes starts now.
-                Departure::Send(write) => writes.push(Waiting {
-                    since: now,
-                    ..write
-                }),
-                Departure::Skip(write) => write.skip(),
-            }
+            // The wait behind earlier writes starts now.
+            writes.push(Waiting {
+                since: now,
+                ..write
+            });
         }
         if writes.len() > before {
             queue.room.notify_waiters();

@@ -75,7 +75,6 @@ async fn renew_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Proposal<Reply
             Ok(Some(card)) => {
                 let proposer =
                     proposer.get_or_insert_with(|| Proposer::for_renewals(holders.new_sender()));
-                proposer.set_relay(node.partial_source());
                 proposer.suggest_leader(node.consistent_leader(), Instant::now());
                 proposer.propose(proposer.sender(), card.voters.clone(), batch);
                 node.finish_batch(proposer, 0, &card.voters, &mut holders)

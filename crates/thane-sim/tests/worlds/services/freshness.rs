@@ -250,3 +250,24 @@ fn a_small_side_is_stale_within_ten_seconds_at_any_size() {
         assert!(all_current(&world, &hosts[side..]), "{side} of {size}");
     }
 }
+
+#[test]
+fn a_catalog_that_is_too_full_for_changes_is_stale_until_it_has_room() {
+    let Cluster {
+        mut world, hosts, ..
+    } = Cluster::new(1, Quality::good(), &[false; 3]);
+    world.run_for(MINUTE);
+    world.services(hosts[0]).limit_bytes(5000);
+    register(&mut world, hosts[1], 10, 1000);
+    world.run_for(MINUTE);
+    assert!(matches!(
+        freshness(&world, hosts[0]),
+        Freshness::Stale { .. }
+    ));
+
+    let removals = (0..10).map(|id| own(&format!("web-{id}"), None));
+    let removed = world.write_services(hosts[1], removals.collect());
+    removed.unwrap().unwrap();
+    world.run_for(2 * MINUTE);
+    assert!(all_current(&world, &hosts));
+}

@@ -33,7 +33,6 @@ use tokio::{
 /// The default of `thane lock`. A holder renews three times in it, and gives up after two thirds.
 const LEASE: Duration = Duration::from_secs(15);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
-const WATCHED_KEYS: usize = 3;
 const BULK_VALUE_BYTES: usize = 100_000;
 const WRITES_PER_SECOND: u32 = 200;
 const WRITE_BYTES: usize = 1000;
@@ -45,12 +44,14 @@ const WARM_UP: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy)]
 struct Load {
     members: usize,
+    watches: usize,
     megabytes: usize,
     time: Duration,
 }
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let members: usize = arguments.value("--members", 0)?;
+    let watches = arguments.value("--watches", 3)?;
     let megabytes = arguments.value("--megabytes", 200)?;
     let time = Duration::from_secs(arguments.value("--seconds", 30)?);
     let given: String = arguments.value("--program", String::new())?;
@@ -77,9 +78,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
             _ => vec![members],
         };
         for members in sizes {
-            println!("==> {system}, {members} members, {megabytes} MB");
+            println!("==> {system}, {members} members with {watches} watches, {megabytes} MB");
             let load = Load {
                 members,
+                watches,
                 megabytes,
                 time,
             };
@@ -206,7 +208,9 @@ trait Writer: Send {
     /// Stores the watched keys and the bulk data. Consul wakes the watchers of a missing key on every
     /// write, which would be an unfair comparison.
     async fn prepare(&mut self, load: Load) -> Result<()> {
-        let watched: BTreeSet<_> = (0..load.members).flat_map(watched_keys).collect();
+        let watched: BTreeSet<_> = (0..load.members)
+            .flat_map(|member| watched_keys(member, load))
+            .collect();
         for key in watched {
             self.put(key, "setting".to_owned()).await?;
         }
@@ -229,12 +233,14 @@ fn value(number: u64, bytes: usize) -> String {
     format!("{number:010}").repeat(bytes / 10)
 }
 
-fn watched_keys(member: usize) -> [String; WATCHED_KEYS] {
-    [
-        "config/all".to_owned(),
-        format!("config/group-{}", member % 50),
+/// A key of the member, one of its group, and keys that all members watch.
+fn watched_keys(member: usize, load: Load) -> Vec<String> {
+    let own = [
         format!("config/{member}"),
-    ]
+        format!("config/group-{}", member % 50),
+    ];
+    let shared = (0..).map(|number| format!("config/all/{number}"));
+    own.into_iter().chain(shared).take(load.watches).collect()
 }
 
 /// The pause before a member starts, so that the renewals are spread evenly.

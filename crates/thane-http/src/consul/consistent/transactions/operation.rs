@@ -215,7 +215,7 @@ impl Operation {
     ) -> impl Iterator<Item = &'a Pair> {
         let (pair, tree) = match self {
             Self::GetOrEmpty(key) | Self::Step(Step::Get(key)) => (store.get(key), None),
-            Self::Step(Step::GetTree(prefix)) => (None, Some(store.list(prefix, None))),
+            Self::Step(Step::GetTree(prefix)) => (None, Some(store.cached_list(prefix, None))),
             Self::Step(_) => (None, None),
         };
         pair.into_iter().chain(tree.into_iter().flatten())

@@ -28,7 +28,9 @@ pub(super) async fn consul(load: Load) -> Result<u64> {
         let tally = Arc::clone(&tally);
         members.spawn_local(async move {
             sleep(start_delay(member, load.members)).await;
-            let watches = watched_keys(member).map(|key| watch_consul(ip, key));
+            let watches = watched_keys(member, load)
+                .into_iter()
+                .map(|key| watch_consul(ip, key));
             let _watches = JoinSet::from_iter(watches);
             hold_consul_session(ip, &tally).await
         });
@@ -95,7 +97,7 @@ pub(super) async fn etcd(load: Load) -> Result<u64> {
         let tally = Arc::clone(&tally);
         members.spawn_local(async move {
             sleep(start_delay(member, load.members)).await;
-            hold_etcd_lease(ip, member, &tally).await
+            hold_etcd_lease(ip, member, load, &tally).await
         });
     }
     let _writers = tally.start_writers(vec![application; WRITERS as usize]);
@@ -106,9 +108,9 @@ pub(super) async fn etcd(load: Load) -> Result<u64> {
     Ok(read(&tally.lost))
 }
 
-async fn hold_etcd_lease(ip: Ipv4Addr, member: usize, tally: &Tally) -> Result<()> {
+async fn hold_etcd_lease(ip: Ipv4Addr, member: usize, load: Load, tally: &Tally) -> Result<()> {
     let mut client = Etcd::connect(ip).await?;
-    let _watches = client.watch(&watched_keys(member)).await?;
+    let _watches = client.watch(&watched_keys(member, load)).await?;
     let lease = member as u64 + 1;
     client.grant_lease(lease, LEASE.as_secs()).await?;
     let mut stream = client.keep_alive().await?;

@@ -60,8 +60,7 @@ pub(super) async fn measure(program: &Path, load: Load) -> Result<u64> {
         };
         let view = View::partial(&format!("stand-in-{member}"), Instant::now());
         views.push(view.clone());
-        let delay = start_delay(member, load.members);
-        members.spawn_local(stand_in.run(view, member, delay, Arc::clone(&tally)));
+        members.spawn_local(stand_in.run(view, member, load, Arc::clone(&tally)));
     }
     let mut writers = Vec::new();
     for _ in 0..WRITERS {
@@ -131,17 +130,16 @@ impl Link for StandIn {
 }
 
 impl StandIn {
-    async fn run(self, view: View, member: usize, delay: Duration, tally: Arc<Tally>) {
-        sleep(delay).await;
+    async fn run(self, view: View, member: usize, load: Load, tally: Arc<Tally>) {
+        sleep(start_delay(member, load.members)).await;
         let session = loop {
             match self.open_session().await {
                 Ok(session) => break session,
                 Err(_) => sleep(Duration::from_secs(1)).await,
             }
         };
-        let mut parts = watched_keys(member)
-            .map(|key| Part::Key(key.into()))
-            .to_vec();
+        let keys = watched_keys(member, load).into_iter();
+        let mut parts: Vec<_> = keys.map(|key| Part::Key(key.into())).collect();
         parts.push(Part::Session(session));
         view.keep(&parts);
 
@@ -194,17 +192,15 @@ impl StandIn {
             caller: (),
         };
         let voters = self.voters().await.context("the node has stopped")?;
-        proposer.set_relay(view.partial_source());
         proposer.suggest_leader(view.leader(), Instant::now());
         proposer.propose(self.sender(member), voters, vec![proposal]);
         let mut standing = None;
         while let Some(action) = proposer.poll(Instant::now(), 0, || 0) {
             match action {
                 Action::Call(voter, request) => {
-                    let line = self.line + u8::from(proposer.is_on_detour());
                     let call = self
                         .node
-                        .call_on(line, &voter, SERVICE, request, CALL_TIMEOUT);
+                        .call_on(self.line, &voter, SERVICE, request, CALL_TIMEOUT);
                     let response = call.await;
                     standing = proposer.take_renewed(&response).pop();
                     proposer.receive(Instant::now(), voter, response);
