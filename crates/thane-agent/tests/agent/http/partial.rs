@@ -172,3 +172,29 @@ fn a_session_cannot_depend_on_a_check_that_no_agent_would_watch() {
     assert_eq!(a.consul("GET", "session/list", "").json(), json!([]));
     create_session(&a, &json!({"Node": "b"}));
 }
+
+#[test]
+fn a_blocking_listing_of_names_wakes_without_loading_values() {
+    let folders = Folders::new();
+    let a = Agent::consul_voter(118, &folders);
+    a.consul("PUT", "kv/vault/a/secret", &"x".repeat(100_000));
+    let b = partial_agent(119, 118);
+    let path = "kv/vault/?keys&separator=/";
+    let first = b.consul("GET", path, "");
+    assert_eq!(first.json(), json!(["vault/a/"]));
+    let index = first.header("x-consul-index").unwrap();
+    assert_eq!(
+        a.consul("GET", path, "").header("x-consul-index"),
+        Some(index)
+    );
+
+    let woken = std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| b.consul("GET", &format!("{path}&index={index}"), ""));
+        a.consul("PUT", "kv/other", "1");
+        a.consul("PUT", "kv/vault/b/secret", "1");
+        waiting.join().unwrap()
+    });
+    assert_eq!(woken.json(), json!(["vault/a/", "vault/b/"]));
+    let status = b.consul("GET", "thane/consistent-status", "").json();
+    assert_eq!(status["held_bytes"], 0, "{status}");
+}

@@ -1,7 +1,8 @@
 //! Members that hold only the keys that they use, and what members cost each other.
 
 use thane::Freshness;
-use thane::consistent::{ConsistentKv, ConsistentStore, Part, Scope, Session, Usage};
+use thane::access::Principal;
+use thane::consistent::{ConsistentKv, ConsistentStore, NamesQuery, Part, Scope, Session, Usage};
 
 use super::*;
 
@@ -236,4 +237,82 @@ async fn a_prefix_loads_quickly_over_a_fast_line_with_a_long_delay() {
     let began = Instant::now();
     ship.consistent_parts(&parts, Usage::Client).await.unwrap();
     assert!(began.elapsed() < 15 * SECOND, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_loads_nothing_and_an_unchanged_value_keeps_its_revision() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    let large = keys.put("large", vec![1; 400_000]).await.unwrap();
+    let node = member(&net, "member").await;
+    let writer = node.consistent_parts(&[], Usage::Write).await.unwrap();
+    let before = net.usage("member");
+    let written = writer.put("large", vec![1; 400_000]).await.unwrap();
+    assert_eq!(written.modified, large.modified);
+    assert!((net.usage("member") - before).bytes_received < 50_000);
+
+    writer.put("key", "second").await.unwrap();
+    assert_eq!(writer.read(|store| store.cached_pairs().len()), 0);
+    let reader = open(&node, "key", Usage::StaleRead).await.unwrap();
+    assert_eq!(reader.get_stale("key").unwrap().value, "second");
+    writer.put("key", "third").await.unwrap();
+    assert_eq!(reader.get_stale("key").unwrap().value, "third");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_lists_names_at_one_revision_and_reports_their_changes() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    let name = |number| format!("vault/{number:03}{}/", "x".repeat(200));
+    for number in 0..300 {
+        let key = name(number) + "secret";
+        keys.put(&key, vec![1; 10_000]).await.unwrap();
+    }
+    let node = member(&net, "member").await;
+    let parts = [Part::Changes("vault/".into())];
+    let kv = node.consistent_parts(&parts, Usage::Client).await.unwrap();
+    let principal = Principal::internal();
+    let query = NamesQuery::new("vault/", "/", &principal);
+    kv.catch_up().await.unwrap();
+
+    let before = net.usage("member");
+    let deletion = async {
+        sleep(Duration::from_millis(3)).await;
+        keys.transact(vec![Step::DeleteTree("vault/2".into())])
+            .await
+    };
+    let (listed, _) = tokio::join!(kv.names(&query, &principal, Usage::Client), deletion);
+    let listed = listed.unwrap();
+    assert!(
+        listed
+            .names
+            .iter()
+            .map(|it| it.to_string())
+            .eq((0..300).map(name))
+    );
+    assert!((net.usage("member") - before).bytes() < 120_000);
+    assert_eq!(kv.read(|store| store.cached_pairs().len()), 0);
+
+    sleep(SECOND).await;
+    let mut changes = kv.changes(Scope::Prefix("vault/".to_owned()));
+    let written = keys.put("vault/new", "").await.unwrap();
+    timeout(SECOND / 10, changes.next()).await.unwrap();
+    let index = kv.index_of_names(&query, &principal, Usage::Client).await;
+    assert_eq!(index, Ok(written.modified));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_member_serves_nothing_and_catches_up_when_it_resumes() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    let node = member(&net, "member").await;
+    let watched = open(&node, "key", Usage::Client).await.unwrap();
+    net.pause("member");
+    keys.put("key", "second").await.unwrap();
+    timeout(10 * SECOND, node.members()).await.unwrap_err();
+    assert_eq!(watched.get_stale("key").unwrap().value, "first");
+
+    net.resume("member");
+    sleep(5 * SECOND).await;
+    assert_eq!(watched.get("key").await.unwrap().unwrap().value, "second");
 }
