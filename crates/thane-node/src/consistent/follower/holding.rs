@@ -206,7 +206,7 @@ impl Follower {
         self.next_poll = None;
         // Clients may have seen revisions that the partial replica has not reached.
         self.wanted_revision = self.wanted_revision.max(self.revision_min());
-        self.holding = if self.replica.revision() == 0 {
+        self.holding = if self.revision_min() == 0 {
             // Before the first command, an empty store is complete.
             self.replica.install(ConsistentStore::default());
             Holding::Full

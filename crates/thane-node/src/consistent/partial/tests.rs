@@ -709,3 +709,21 @@ fn a_key_never_loads_from_before_the_members_own_write() {
     assert!(pairing.member.read(|store| store.get("own").is_some()));
     assert!(pairing.subscriptions.note_seen(&[key], written + 1));
 }
+
+#[test]
+fn parts_beyond_the_limit_fail_if_all_keys_do_not_fit_into_memory() {
+    let mut pairing = Pairing::new();
+    pairing.subscriptions.limit_memory(100_000);
+    (0..50).for_each(|n| _ = pairing.put(&format!("bulk/{n}"), 10_000));
+    let parts = (0..PARTS_MAX + 10).map(|number| Part::Key(number.to_string().into()));
+    let parts: Vec<_> = parts.collect();
+    let _holds: Vec<_> = parts.iter().map(|part| pairing.hold(part)).collect();
+    pairing.settle(1 << 20);
+    let subscriptions = &pairing.subscriptions;
+    let failed = parts
+        .chunks(1)
+        .filter(|it| subscriptions.oversized(it).is_some());
+    assert_eq!(failed.count(), 10);
+    let loaded = parts.iter().filter(|part| subscriptions.covers(part));
+    assert_eq!(loaded.count(), PARTS_MAX);
+}

@@ -150,15 +150,24 @@ impl Subscriptions {
         if let Some(unused) = self.least_recently_used(excess, part) {
             return self.remove(&unused);
         }
-        let refusal = Refusal {
-            reason: Oversized {
-                bytes,
-                bytes_max: self.bytes_max,
-            },
-            users: Arc::clone(&self.entries[part].users),
-        };
+        let bytes_max = self.bytes_max;
+        self.refuse(part, Oversized { bytes, bytes_max });
+    }
+
+    /// Ends the load of a part that does not fit into a poll, if all keys do not fit into memory either.
+    pub(super) fn refuse_if_hopeless(&mut self, part: &Part) {
+        let reason = self.oversized(&Part::everything());
+        if let Some(reason) = reason.filter(|_| !self.entries[part].is_loaded) {
+            self.refuse(part, reason);
+            self.progress += 1;
+        }
+    }
+
+    fn refuse(&mut self, part: &Part, reason: Oversized) {
+        let users = Arc::clone(&self.entries[part].users);
         self.remove(std::slice::from_ref(part));
-        self.oversized.insert(part.clone(), refusal);
+        self.oversized
+            .insert(part.clone(), Refusal { reason, users });
     }
 
     /// Returns unused parts outside `loading` that add up to this size, if there are enough.

@@ -59,6 +59,7 @@ impl Subscriptions {
         for part in self.parts_to_name() {
             if !self.is_wanted(&part) {
                 self.registration.remove(&part);
+                self.refuse_if_hopeless(&part);
                 continue;
             }
             let number = self.registration.insert(&part);
