@@ -146,6 +146,8 @@ pub(crate) struct RaftGroup<M: Member> {
     held_polls: HeldPolls,
     listings: listings::Listings,
     versions: Versions,
+    /// See [`RaftGroup::expect_jump`].
+    is_jump_expected: AtomicBool,
     /// The ID of a partially received snapshot, and its bytes so far.
     incoming_snapshot: Mutex<(String, BytesMut)>,
     /// Held during a membership change or a leadership transfer.
@@ -265,6 +267,7 @@ impl<M: Member> RaftGroup<M> {
             held_polls: HeldPolls::default(),
             listings: listings::Listings::default(),
             versions: Versions::default(),
+            is_jump_expected: AtomicBool::new(false),
             incoming_snapshot: Mutex::default(),
             membership_lock: tokio::sync::Mutex::default(),
             given_up: watch::Sender::default(),

@@ -85,6 +85,7 @@ impl<M: Member> RaftGroup<M> {
             if !self.may_vote_for(self.log.last()) {
                 continue;
             }
+            self.expect_jump().await;
             if self.network.last_contact.leader_silence() > ELECTION_TIMEOUT {
                 self.campaign().await;
             }

@@ -516,7 +516,7 @@ impl<M: Member> RaftGroup<M> {
         if self
             .stops_if_superseded(
                 unreachable.iter().map(|(_, name)| name.clone()),
-                STATUS_TIMEOUT,
+                RPC_TIMEOUT + self.quorum_delay(),
             )
             .await
         {

@@ -161,7 +161,7 @@ impl<M: Member> RaftGroup<M> {
             } else if proposal.has_commands() {
                 self.cannot_decide()
             } else {
-                None
+                self.awaits_jump().then_some(Answer::Busy)
             }
         })
     }

@@ -49,11 +49,11 @@ const OVERLOAD: Load = Load {
 const UNSYNCED_FOR: Duration = Duration::from_secs(3);
 /// The share of the faults that hit the leader. Most bugs of the voters need a change of leader.
 const LEADER_SHARE: f64 = 0.4;
-/// The share of the seeds in which the first agents are far from all others, and the range of their
-/// delay. Two such agents are at most 600 ms of round trip apart.
-const DISTANT_SHARE: f64 = 0.25;
+/// The range of a distant voter's delay. Two such voters are at most 600 ms of round trip apart.
 const DISTANCE_MIN: Duration = Duration::from_millis(20);
 const DISTANCE_MAX: Duration = Duration::from_millis(150);
+/// Voters stay apart this much longer than other faults last, so that those overlap with the distance.
+const DISTANT_FOR: Duration = Duration::from_secs(15);
 /// Maximum time for a transfer of the leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const GIGABIT: u64 = 1_000_000;
@@ -69,6 +69,8 @@ enum Kind {
     Pause,
     /// The leadership goes to another voter, and returns.
     Transfer,
+    /// The voters are far from each other.
+    Distance,
     Isolate,
     CutOutbound,
     CutInbound,
@@ -88,7 +90,7 @@ enum Kind {
     DeleteLocks,
 }
 
-const KINDS: [Kind; 19] = [
+const KINDS: [Kind; 21] = [
     Kind::Stop(Stop::Kill),
     Kind::Stop(Stop::Terminate),
     Kind::Stop(Stop::Interrupt),
@@ -97,6 +99,8 @@ const KINDS: [Kind; 19] = [
     Kind::Pause,
     Kind::Pause,
     Kind::Transfer,
+    Kind::Distance,
+    Kind::Distance,
     Kind::Isolate,
     Kind::CutOutbound,
     Kind::CutInbound,
@@ -109,6 +113,9 @@ const KINDS: [Kind; 19] = [
     Kind::Overload,
     Kind::DeleteLocks,
 ];
+
+/// A host, and the right to change its line and its disk.
+type Claim<'a> = (usize, MutexGuard<'a, ()>);
 
 /// Blocked links, as source and destination.
 type Cuts = Vec<(usize, usize)>;
@@ -152,16 +159,10 @@ impl<'a> Faults<'a> {
     pub(super) fn new(run: &'a Run) -> Self {
         let mut rng = SimRng::new(run.seed, "hardware", 0);
         let delay_max = Duration::from_millis(if rng.chance(0.3) { 15 } else { 0 });
-        let mut normal = [(); AGENTS].map(|()| {
+        let normal = [(); AGENTS].map(|()| {
             let line = Line::LAN.delay(rng.span(Duration::ZERO, delay_max));
             (line, rng.span(Duration::ZERO, Duration::from_millis(5)))
         });
-        if rng.chance(DISTANT_SHARE) {
-            run.count("seeds with distant voters", 1);
-            for (line, _) in &mut normal[..rng.between(1, VOTERS)] {
-                *line = Line::LAN.delay(rng.span(DISTANCE_MIN, DISTANCE_MAX));
-            }
-        }
         let faults = Self {
             run,
             normal,
@@ -214,7 +215,7 @@ impl<'a> Faults<'a> {
         let peer = (target + rng.between(1, AGENTS - 1)) % AGENTS;
         let hold = rng.span(HOLD_MIN, HOLD_MAX);
         let label = match kind {
-            Kind::KillAll | Kind::PowerCut => format!("{kind:?}"),
+            Kind::KillAll | Kind::PowerCut | Kind::Distance => format!("{kind:?}"),
             Kind::CutPair | Kind::Split => format!("{kind:?} of {}, {}", name(target), name(peer)),
             _ => format!("{kind:?} of {}", name(target)),
         };
@@ -247,6 +248,18 @@ impl<'a> Faults<'a> {
                 // Half of the pauses are about as long as an election.
                 sleep(if rng.chance(0.5) { hold / 10 } else { hold }).await;
                 self.run.cluster.net.resume(&name(target));
+            }
+            Kind::Distance => {
+                begin();
+                let claims = self.claim_hardware(0..VOTERS);
+                for (host, _) in &claims {
+                    let delay = rng.span(DISTANCE_MIN, DISTANCE_MAX);
+                    self.run.cluster.set_line(*host, Line::LAN.delay(delay));
+                }
+                sleep(hold + DISTANT_FOR).await;
+                for (host, _claim) in claims {
+                    self.repair_hardware(host);
+                }
             }
             Kind::Transfer => {
                 begin();
@@ -335,18 +348,18 @@ impl<'a> Faults<'a> {
         _ = timeout(TRANSFER_TIMEOUT, request).await;
     }
 
-    /// Hangs the disks that have no other fault, and lets the clients write meanwhile.
-    async fn hang_disks(
-        &self,
-        hosts: impl Iterator<Item = usize>,
-    ) -> Vec<(usize, MutexGuard<'_, ()>)> {
+    /// Claims the lines and disks of those hosts that have no other fault.
+    fn claim_hardware(&self, hosts: impl Iterator<Item = usize>) -> Vec<Claim<'_>> {
         let claim = |host: usize| Some((host, self.hardware[host].try_lock().ok()?));
-        let claims: Vec<_> = hosts.filter_map(claim).collect();
+        hosts.filter_map(claim).collect()
+    }
+
+    /// Hangs the disks of these hosts, and lets the clients write meanwhile.
+    async fn hang_disks(&self, hosts: impl Iterator<Item = usize>) -> Vec<Claim<'_>> {
+        let net = &self.run.cluster.net;
+        let claims = self.claim_hardware(hosts);
         for (host, _) in &claims {
-            self.run
-                .cluster
-                .net
-                .set_commit_time(&name(*host), Duration::MAX);
+            net.set_commit_time(&name(*host), Duration::MAX);
         }
         if !claims.is_empty() {
             sleep(UNSYNCED_FOR).await;
