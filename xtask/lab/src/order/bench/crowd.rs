@@ -99,7 +99,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// What the members and the application have achieved.
+/// The progress of the members and the application.
 #[derive(Debug, Default)]
 struct Tally {
     /// Members whose session and watches are set up.
