@@ -19,6 +19,7 @@
 
 pub mod agents;
 pub mod checks;
+pub mod claims;
 pub mod client;
 mod courier;
 pub mod durability;

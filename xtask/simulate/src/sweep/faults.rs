@@ -74,6 +74,8 @@ enum Kind {
     Isolate,
     CutOutbound,
     CutInbound,
+    /// The target's responses reach only the voters, so members repeat committed writes elsewhere.
+    CutResponses,
     /// The target and one other agent cannot reach each other.
     CutPair,
     /// The target and one other agent reach only each other.
@@ -90,7 +92,7 @@ enum Kind {
     DeleteLocks,
 }
 
-const KINDS: [Kind; 21] = [
+const KINDS: [Kind; 22] = [
     Kind::Stop(Stop::Kill),
     Kind::Stop(Stop::Terminate),
     Kind::Stop(Stop::Interrupt),
@@ -104,6 +106,7 @@ const KINDS: [Kind; 21] = [
     Kind::Isolate,
     Kind::CutOutbound,
     Kind::CutInbound,
+    Kind::CutResponses,
     Kind::CutPair,
     Kind::Split,
     Kind::BadLine,
@@ -209,7 +212,7 @@ impl<'a> Faults<'a> {
     async fn inject_one(&self, workload: Option<&Workload>, rng: &mut SimRng) -> Result<()> {
         let kind = KINDS[rng.below(KINDS.len())];
         let mut target = rng.below(AGENTS);
-        if rng.chance(LEADER_SHARE) || kind == Kind::Transfer {
+        if rng.chance(LEADER_SHARE) || matches!(kind, Kind::Transfer | Kind::CutResponses) {
             target = self.leader().await.unwrap_or(target);
         }
         let peer = (target + rng.between(1, AGENTS - 1)) % AGENTS;
@@ -229,6 +232,10 @@ impl<'a> Faults<'a> {
             Kind::Isolate => between(&[target]),
             Kind::CutOutbound => others.map(|host| (target, host)).collect(),
             Kind::CutInbound => others.map(|host| (host, target)).collect(),
+            Kind::CutResponses => {
+                let members = others.filter(|host| *host >= VOTERS);
+                members.map(|host| (target, host)).collect()
+            }
             Kind::CutPair => vec![(target, peer), (peer, target)],
             Kind::Split => between(&[target, peer]),
             _ => Vec::new(),

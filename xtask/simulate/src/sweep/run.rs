@@ -24,6 +24,7 @@ use tokio::{sync::Mutex, time::sleep};
 use xtask_workload::{
     agents::Agent,
     checks::Check,
+    claims::Claims,
     durability::{self, Durability, Kind},
     history::History,
     leases::Leases,
@@ -146,6 +147,7 @@ impl Run {
         })
         .await?;
         let leases = Leases::start(&self.agents, self.world.start);
+        let claims = Claims::start(&self.agents);
         let trees = Trees::start(&self.agents, self.seed, self.world.start);
         self.tell("the clients start, and the history's times count from here");
 
@@ -170,6 +172,7 @@ impl Run {
             "checked: a session lasts for its lease (renewals)",
             leases.finish(),
         );
+        self.add_findings("checked: a write is applied at most once", claims.finish());
         self.add_findings("checked: a listing shows the current tree", trees.finish());
         let history = workload.finish().await;
         self.check(&history);
