@@ -363,6 +363,18 @@ impl ConsistentKv {
         steps: Vec<Step>,
         cas: IdenticalCas,
     ) -> Result<Vec<Pair>, ConsistentError> {
+        let (_revision, pairs) = self.transact_with_revision(steps, cas).await?;
+        Ok(pairs)
+    }
+
+    /// Like [`ConsistentKv::transact_with`], but also returns the revision of the transaction. The
+    /// pairs do not reveal it if every write was skipped.
+    #[doc(hidden)]
+    pub async fn transact_with_revision(
+        &self,
+        steps: Vec<Step>,
+        cas: IdenticalCas,
+    ) -> Result<(u64, Vec<Pair>), ConsistentError> {
         if handover::forges_claim(&steps) {
             return Err(ConsistentError::Refused(vec![Refusal {
                 step: 0,

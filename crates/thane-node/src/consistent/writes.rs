@@ -32,20 +32,29 @@ impl ConsistentKv {
     pub(super) async fn decide_with_slack(&self, command: Command, slack: Duration) -> Decided {
         let mut prepared = self.prepare(command, None);
         prepared.write.slack = slack;
-        self.submit(prepared).await
+        let (_revision, pairs) = self.submit(prepared).await?;
+        Ok(pairs)
     }
 
     /// Like [`ConsistentKv::decide`], for a transaction whose writes of unchanged values are skipped.
-    pub(super) async fn decide_skipping(&self, steps: Vec<Step>, cas: IdenticalCas) -> Decided {
+    /// Also returns its revision.
+    pub(super) async fn decide_skipping(
+        &self,
+        steps: Vec<Step>,
+        cas: IdenticalCas,
+    ) -> Result<(u64, Vec<Pair>), ConsistentError> {
         let prepared = self.prepare(Command::Transact(steps), Some(cas));
         self.submit(prepared).await
     }
 
-    async fn submit(&self, Prepared { write, parts }: Prepared) -> Decided {
+    async fn submit(
+        &self,
+        Prepared { write, parts }: Prepared,
+    ) -> Result<(u64, Vec<Pair>), ConsistentError> {
         let ticket = self.ticket();
         wait_for_room(&ticket, &write).await?;
-        let committed = self.node().decide(&ticket, write)?;
-        self.outcome(committed.await?, &parts).await
+        let committed = self.node().decide(&ticket, write)?.await?;
+        Ok((committed.revision, self.outcome(committed, &parts).await?))
     }
 
     /// Like [`ConsistentKv::decide_skipping`], but queues the transaction before it returns. Returns

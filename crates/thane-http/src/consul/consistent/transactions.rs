@@ -268,11 +268,11 @@ async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, A
     };
     for _ in 0..ATTEMPTS_MAX {
         match kv
-            .transact_with(plan.steps(), IdenticalCas::IsSkipped)
+            .transact_with_revision(plan.steps(), IdenticalCas::IsSkipped)
             .await
         {
-            Ok(pairs) => {
-                let results = plan.results(pairs);
+            Ok((revision, pairs)) => {
+                let results = plan.results(revision, pairs);
                 let grown = "The transaction was applied, but concurrent writes made its results \
                              too large to return";
                 let read = results.iter().filter(|pair| !pair.value.is_empty());

@@ -148,10 +148,8 @@ impl<'a> Plan<'a> {
         failures
     }
 
-    /// Converts the pairs of an applied transaction into the results of its operations.
-    pub(super) fn results(&self, pairs: Vec<Pair>) -> Vec<Pair> {
-        let revision = pairs.iter().map(|pair| pair.modified).max();
-        let revision = revision.filter(|_| self.steps.iter().any(|(_, step)| is_write(step)));
+    /// Converts the pairs of the transaction with this revision into the results of its operations.
+    pub(super) fn results(&self, revision: u64, pairs: Vec<Pair>) -> Vec<Pair> {
         let mut results = Vec::with_capacity(pairs.len());
         let mut effects = Effects::default();
         let mut pairs = pairs.into_iter().peekable();
@@ -170,7 +168,7 @@ impl<'a> Plan<'a> {
                             && results[start..]
                                 .last()
                                 .is_none_or(|previous| previous.key < pair.key)
-                            && (Some(pair.modified) != revision
+                            && (pair.modified != revision
                                 || effects.written.contains_key(&pair.key))
                     }) {
                         results.push(pair);
@@ -189,7 +187,7 @@ impl<'a> Plan<'a> {
 mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
-    use thane::consistent::{Command, Outcome};
+    use thane::consistent::{Command, IdenticalCas, Outcome};
 
     use super::*;
 
@@ -254,6 +252,14 @@ mod tests {
             .collect()
     }
 
+    /// Applies a plan as the voters do. All values are equal, so they skip each write of an existing key.
+    fn apply(store: &mut ConsistentStore, plan: &Plan<'_>) -> Outcome {
+        let mut encoded = Command::Transact(plan.steps()).encode_skipping(IdenticalCas::IsSkipped);
+        Command::allow_skipping(&mut encoded);
+        let revision = store.revision() + 1;
+        store.apply_encoded(revision, 0, &encoded).outcome
+    }
+
     proptest! {
         #[test]
         fn results_match_the_operations_even_if_the_plan_was_made_from_a_stale_replica(
@@ -264,13 +270,14 @@ mod tests {
             let mut store = store_with(&current);
             let expected = one_by_one(store.clone(), &operations);
             let mut plan = Plan::new(&operations, &store_with(&stale));
-            let mut outcome = store.apply(2, 0, &Command::Transact(plan.steps())).outcome;
+            let mut outcome = apply(&mut store, &plan);
             if let Outcome::Refused(refusals) = &outcome {
                 prop_assert!(stale != current && plan.revise(refusals).is_empty());
-                outcome = store.apply(3, 0, &Command::Transact(plan.steps())).outcome;
+                outcome = apply(&mut store, &plan);
             }
             let Outcome::Done(pairs) = outcome else { panic!("{outcome:?}") };
-            let results: Vec<_> = plan.results(pairs).into_iter().map(|pair| (pair.key, pair.value)).collect();
+            let results = plan.results(store.revision(), pairs);
+            let results: Vec<_> = results.into_iter().map(|pair| (pair.key, pair.value)).collect();
             prop_assert_eq!(results, expected);
         }
     }
