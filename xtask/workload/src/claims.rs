@@ -3,15 +3,22 @@
 //! An agent repeats a write whose response is lost. If the voters applied it again, the condition would
 //! fail, and the client would take its own key for a rival's.
 
-use crate::{agents::Agent, client::Client, history::Entrance, name};
+use crate::{agents::Agent, name};
+use anyhow::Result;
+use http::Method;
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::{task::JoinSet, time::sleep};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 /// Shorter than an election, so that every change of leader meets a write of each client.
 const PAUSE: Duration = Duration::from_millis(300);
+/// Long enough for a repeated write to finish after an election.
+const PATIENCE: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
 struct Findings {
@@ -50,17 +57,32 @@ fn lock(findings: &Mutex<Findings>) -> MutexGuard<'_, Findings> {
 }
 
 async fn keep_claiming(agent: Agent, findings: Arc<Mutex<Findings>>) {
-    let mut client = Client::new(&agent, Entrance::Consul);
-    for number in 0_u64.. {
+    let mut keys = (0_u64..).map(|number| format!("claims/{}/{number}", name(agent.number)));
+    loop {
+        // A write may fail during a fault. Its key is not used again.
+        _ = claim(&agent, &mut keys, &findings).await;
         sleep(PAUSE).await;
-        let key = format!("claims/{}/{number}", name(agent.number));
-        match client.write(&key, Some(number), Some(0)).await {
-            Ok(true) => lock(&findings).claims += 1,
-            Ok(false) => lock(&findings).violations.push(format!(
-                "expected that a write is applied at most once, but {key} existed before its only write"
-            )),
-            // The write is in doubt, which is allowed during a fault.
-            Err(_) => {}
-        }
     }
+}
+
+/// Claims one key after the other, until a write fails.
+async fn claim(
+    agent: &Agent,
+    keys: impl Iterator<Item = String>,
+    findings: &Mutex<Findings>,
+) -> Result<()> {
+    let mut http = agent.http().await?;
+    for key in keys {
+        let path = format!("/v1/kv/{key}?cas=0");
+        let response = timeout(PATIENCE, http.send(Method::PUT, &path, "")).await??;
+        if response.text()?.parse()? {
+            lock(findings).claims += 1;
+        } else {
+            lock(findings).violations.push(format!(
+                "expected that a write is applied at most once, but {key} existed before its only write"
+            ));
+        }
+        sleep(PAUSE).await;
+    }
+    Ok(())
 }

@@ -45,8 +45,11 @@ const OVERLOAD: Load = Load {
     value_bytes: 500_000,
     pause: Duration::from_secs(2),
 };
-/// How long the disks hang before a power cut. Every client writes within this time.
+/// How long the disks are slow or hang before a kill. Every client writes within this time.
 const UNSYNCED_FOR: Duration = Duration::from_secs(3);
+/// The range of a disk write's time during a slow failover. It spans a member's pauses before retries.
+const SLOW_COMMIT_MIN: Duration = Duration::from_millis(400);
+const SLOW_COMMIT_MAX: Duration = Duration::from_millis(1500);
 /// The share of the faults that hit the leader. Most bugs of the voters need a change of leader.
 const LEADER_SHARE: f64 = 0.4;
 /// The range of a distant voter's delay. Two such voters are at most 600 ms of round trip apart.
@@ -65,6 +68,9 @@ enum Kind {
     KillAll,
     /// The same, but the writes of the last seconds have not reached the disks.
     PowerCut,
+    /// The leader is killed while the voters' disks are slow. Its successor then receives repeated
+    /// writes before it has applied the originals.
+    SlowFailover,
     /// The target's process is suspended.
     Pause,
     /// The leadership goes to another voter, and returns.
@@ -92,12 +98,13 @@ enum Kind {
     DeleteLocks,
 }
 
-const KINDS: [Kind; 22] = [
+const KINDS: [Kind; 23] = [
     Kind::Stop(Stop::Kill),
     Kind::Stop(Stop::Terminate),
     Kind::Stop(Stop::Interrupt),
     Kind::KillAll,
     Kind::PowerCut,
+    Kind::SlowFailover,
     Kind::Pause,
     Kind::Pause,
     Kind::Transfer,
@@ -212,7 +219,12 @@ impl<'a> Faults<'a> {
     async fn inject_one(&self, workload: Option<&Workload>, rng: &mut SimRng) -> Result<()> {
         let kind = KINDS[rng.below(KINDS.len())];
         let mut target = rng.below(AGENTS);
-        if rng.chance(LEADER_SHARE) || matches!(kind, Kind::Transfer | Kind::CutResponses) {
+        if rng.chance(LEADER_SHARE)
+            || matches!(
+                kind,
+                Kind::Transfer | Kind::CutResponses | Kind::SlowFailover
+            )
+        {
             target = self.leader().await.unwrap_or(target);
         }
         let peer = (target + rng.between(1, AGENTS - 1)) % AGENTS;
@@ -275,6 +287,20 @@ impl<'a> Faults<'a> {
                 sleep(hold).await;
                 self.transfer_to(target).await;
             }
+            Kind::SlowFailover => {
+                let Ok(_claim) = self.run.processes[target].try_lock() else {
+                    return Ok(());
+                };
+                begin();
+                let commit_time = rng.span(SLOW_COMMIT_MIN, SLOW_COMMIT_MAX);
+                let disks = self.slow_down_disks(0..VOTERS, commit_time).await;
+                self.run.cluster.stop(target, Stop::Kill).await?;
+                sleep(hold).await;
+                for (host, _claim) in disks {
+                    self.repair_hardware(host);
+                }
+                self.run.cluster.start(target).await?;
+            }
             Kind::Stop(_) | Kind::KillAll | Kind::PowerCut => {
                 let (how, targets) = match kind {
                     Kind::Stop(how) => (how, target..target + 1),
@@ -288,7 +314,7 @@ impl<'a> Faults<'a> {
                 begin();
                 let hosts = claims.iter().map(|(host, _)| *host);
                 let disks = self
-                    .hang_disks(hosts.filter(|_| kind == Kind::PowerCut))
+                    .slow_down_disks(hosts.filter(|_| kind == Kind::PowerCut), Duration::MAX)
                     .await;
                 for (host, _) in &claims {
                     self.run.cluster.stop(*host, how).await?;
@@ -361,12 +387,16 @@ impl<'a> Faults<'a> {
         hosts.filter_map(claim).collect()
     }
 
-    /// Hangs the disks of these hosts, and lets the clients write meanwhile.
-    async fn hang_disks(&self, hosts: impl Iterator<Item = usize>) -> Vec<Claim<'_>> {
+    /// Slows down the disks of these hosts, and lets the clients write meanwhile.
+    async fn slow_down_disks(
+        &self,
+        hosts: impl Iterator<Item = usize>,
+        commit_time: Duration,
+    ) -> Vec<Claim<'_>> {
         let net = &self.run.cluster.net;
         let claims = self.claim_hardware(hosts);
         for (host, _) in &claims {
-            net.set_commit_time(&name(*host), Duration::MAX);
+            net.set_commit_time(&name(*host), commit_time);
         }
         if !claims.is_empty() {
             sleep(UNSYNCED_FOR).await;

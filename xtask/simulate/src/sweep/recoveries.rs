@@ -3,7 +3,7 @@
 use super::{
     faults::Faults,
     procedures::{MEETING, add_voter, hesitate},
-    run::{AGENTS, MEMBER, Run, SPARE},
+    run::{AGENTS, MEMBER, PATIENCE, Run, SPARE},
 };
 use crate::cluster::{Stop, persist};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -24,6 +24,7 @@ use xtask_workload::{
 const WRITING: Duration = Duration::from_secs(8);
 /// The time in which a voter that has caught up receives the entries that were still on their way.
 const REPLICATION: Duration = Duration::from_secs(2);
+const ORDERED: &[Kind] = &[Kind::OrderedMessage];
 
 /// One of the two logs that exist after a recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,6 +152,14 @@ pub(super) async fn recover_outdated(
             for host in [SPARE, MEMBER] {
                 persist("the members return", || serves(&run.agents[host])).await?;
             }
+            // A member that has delivered the recovered log's messages cannot go back to earlier ones
+            // that it had missed. It reports a gap instead, so only the voters must have them.
+            let voters = former.map(|host| run.agents[host].clone());
+            run.audit(ORDERED, &voters, PATIENCE).await?;
+            cluster.give_up(Waiver {
+                kinds: ORDERED,
+                ..only_in_original
+            });
             run.tell(format!("{} starts again with an empty disk", name(target)));
             cluster.wipe(target)?;
             cluster.start(target).await?;

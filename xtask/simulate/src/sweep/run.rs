@@ -42,7 +42,7 @@ pub(super) const MEMBER: usize = VOTERS + 1;
 
 /// Maximum time that a client may go without progress once all faults are repaired. Overlapping
 /// faults can also keep a holder's renewals away for about this long.
-const PATIENCE: Duration = Duration::from_secs(90);
+pub(super) const PATIENCE: Duration = Duration::from_secs(90);
 /// The faults last at least this long, even if the operator has finished.
 const FAULTS_MIN: Duration = Duration::from_secs(40);
 /// The pause between two requests of a client, which sets most of a run's CPU time.
