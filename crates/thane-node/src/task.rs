@@ -1,5 +1,8 @@
 //! The one type in which tasks are spawned.
 
+#[cfg(feature = "testing")]
+pub(crate) mod pause;
+
 use std::pin::Pin;
 
 /// A task, which usually has no result.
@@ -18,8 +21,6 @@ pub fn boxed(future: impl Future<Output = ()> + Send + 'static) -> Task {
 /// Lets a test network pause a task along with its machine.
 pub(crate) fn pausable<T: 'static>(task: Task<T>) -> Task<T> {
     #[cfg(feature = "testing")]
-    if crate::testing::thread::has_network() {
-        return crate::testing::pause::pausable(task);
-    }
+    let task = pause::pausable(task);
     task
 }

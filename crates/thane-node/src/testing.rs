@@ -73,7 +73,6 @@ mod disk;
 mod line;
 mod links;
 mod machine;
-pub(crate) mod pause;
 pub(crate) mod sockets;
 mod stream;
 mod tcp;
@@ -312,7 +311,7 @@ impl Network {
     /// If no node with this name has been started.
     #[track_caller]
     pub fn pause(&self, name: &str) {
-        pause::pause(self.addr(name).ip());
+        crate::task::pause::pause(self.addr(name).ip());
     }
 
     /// Ends a [pause](Network::pause). A crash ends it too.
@@ -321,7 +320,7 @@ impl Network {
     /// If no node with this name has been started.
     #[track_caller]
     pub fn resume(&self, name: &str) {
-        pause::resume(self.addr(name).ip());
+        crate::task::pause::resume(self.addr(name).ip());
     }
 
     /// Crashes a node, and then calls the function that starts it again. A node with the same name

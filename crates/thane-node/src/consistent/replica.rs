@@ -1,5 +1,6 @@
 //! A replica of the consistent keys on this member.
 
+mod outcomes;
 mod serving;
 
 use std::collections::VecDeque;

@@ -11,8 +11,9 @@ use super::disk::Disk;
 use super::links::Links;
 use super::sockets::{self, TcpListener, TcpStream, UdpSocket};
 use super::stream::Outlet;
-use super::{Network, Site, derive, pause, thread};
+use super::{Network, Site, derive, thread};
 use crate::sync::lock;
+use crate::task::pause;
 
 pub(crate) struct Machine {
     network: Network,

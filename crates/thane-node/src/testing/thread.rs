@@ -10,7 +10,8 @@ use std::sync::{Arc, Weak};
 
 use tokio::task;
 
-use super::{Shared, pause};
+use super::Shared;
+use crate::task::pause;
 
 thread_local! {
     static NETWORK: RefCell<Weak<Shared>> = const { RefCell::new(Weak::new()) };
@@ -20,7 +21,7 @@ thread_local! {
 
 pub(super) fn enter(network: &Arc<Shared>) {
     NETWORK.set(Arc::downgrade(network));
-    pause::reset();
+    pause::enable();
 }
 
 /// Whether a network that this thread has created still exists.

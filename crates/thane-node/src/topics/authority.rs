@@ -23,8 +23,7 @@ use thane_wire::{DecodeError, Error, ErrorKind, legacy_errors};
 
 #[doc(hidden)]
 pub use self::last_write::WriteMark;
-#[doc(hidden)]
-pub use self::outcomes::Outcomes;
+pub(crate) use self::outcomes::Outcomes;
 #[doc(hidden)]
 pub use self::sessions::{Holdings, SessionReport, Standing};
 #[doc(hidden)]

@@ -9,7 +9,7 @@ use thane::consistent::{NamesRequest, RestoreStep};
 use thane::identity::Role;
 use thane::task::boxed;
 use thane::topics::authority::{
-    Answer, Hints, KEYS_TOPIC, Outcomes, Question, WriteMark, relay, relayed, service,
+    Answer, Hints, KEYS_TOPIC, Question, WriteMark, relay, relayed, service,
 };
 use thane_wire::wire;
 use tokio::sync::mpsc;
@@ -238,7 +238,7 @@ impl<M: Member> RaftGroup<M> {
         }
         let replica = self.shared.replica.clone();
         let count = proposal.messages();
-        Box::new(move |response| respond(Outcomes::append(response, count, &replica)))
+        Box::new(move |response| respond(replica.append_outcomes(response, count)))
     }
 
     fn is_in_group(&self, name: &str) -> bool {

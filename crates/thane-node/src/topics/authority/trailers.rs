@@ -54,7 +54,7 @@ pub struct Hints {
     /// Whether the member's replica applies transactions that
     /// [skip](crate::consistent::Command::allow_skipping) unchanged values.
     pub applies_skipping: bool,
-    /// Whether the response to a write should have the [`Outcomes`](super::Outcomes).
+    /// Whether the response to a write should have the outcomes of its commands.
     pub wants_outcomes: bool,
     /// Asks the voter to remember the `wanted` parts.
     pub amendment: Option<Amendment>,

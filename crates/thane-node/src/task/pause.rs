@@ -1,4 +1,4 @@
-//! Suspends the tasks of a machine, as SIGSTOP suspends a process.
+//! Suspends the tasks of a machine on the test network, as SIGSTOP suspends a process.
 //!
 //! A task belongs to the machine of the task that has spawned it, or else to the first machine that it
 //! uses. Tasks that libraries spawn keep running, but they reach the network and the disk only through
@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::net::IpAddr;
 use std::task::{Poll, Waker};
 
-use crate::task::Task;
+use super::Task;
 
 /// The owner of the task that is running.
 #[derive(Debug, Clone, Copy)]
@@ -22,12 +22,16 @@ enum Owner {
 }
 
 thread_local! {
+    static IS_ENABLED: Cell<bool> = const { Cell::new(false) };
     static OWNER: Cell<Owner> = const { Cell::new(Owner::Nobody) };
     /// The paused machines, each with the tasks that would have run meanwhile.
     static PAUSED: RefCell<BTreeMap<IpAddr, Vec<Waker>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-pub(crate) fn pausable<T: 'static>(mut task: Task<T>) -> Task<T> {
+pub(super) fn pausable<T: 'static>(mut task: Task<T>) -> Task<T> {
+    if !IS_ENABLED.get() {
+        return task;
+    }
     let mut owner = match OWNER.get() {
         Owner::Nobody => Owner::Unknown,
         parent => parent,
@@ -54,22 +58,23 @@ fn waits_for(machine: IpAddr, task: &Waker) -> bool {
 }
 
 /// Records that the running task uses this machine.
-pub(super) fn claim_task(machine: IpAddr) {
+pub(crate) fn claim_task(machine: IpAddr) {
     if matches!(OWNER.get(), Owner::Unknown) {
         OWNER.set(Owner::Machine(machine));
     }
 }
 
-pub(super) fn pause(machine: IpAddr) {
+pub(crate) fn pause(machine: IpAddr) {
     PAUSED.with_borrow_mut(|paused| _ = paused.entry(machine).or_default());
 }
 
-pub(super) fn resume(machine: IpAddr) {
+pub(crate) fn resume(machine: IpAddr) {
     let waiting = PAUSED.with_borrow_mut(|paused| paused.remove(&machine));
     waiting.into_iter().flatten().for_each(Waker::wake);
 }
 
-/// Forgets the pauses of an earlier network on this thread.
-pub(super) fn reset() {
+/// Makes this thread's new tasks pausable, and forgets the pauses of an earlier network.
+pub(crate) fn enable() {
+    IS_ENABLED.set(true);
     PAUSED.with_borrow_mut(BTreeMap::clear);
 }
