@@ -70,7 +70,7 @@ pub use self::follower::Lane;
 pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
 #[doc(hidden)]
-pub use self::names::{Names, NamesQuery, NamesReply, NamesRequest};
+pub use self::names::{Names, NamesQuery, NamesReply, NamesRequest, NamesWatch, NamesWatches, Run};
 #[doc(hidden)]
 pub use self::open::Usage;
 #[doc(hidden)]

@@ -66,6 +66,8 @@ pub(crate) struct Keys {
     waiting: Arc<Waiting>,
     /// The latest responses of either backend.
     pub(super) answers: Cache<u64>,
+    /// The names on which clients block, if the replica does not hold their keys.
+    pub(super) names: thane::consistent::NamesWatches,
     /// Whether the node is known to have a store.
     has_store: AtomicBool,
 }

@@ -1,5 +1,8 @@
 //! Listings of key names. A voter computes them for a partial replica, which thus loads no values.
 
+mod differences;
+mod watches;
+
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +13,8 @@ use thane_core::{Error, Freshness};
 use thane_wire::wire::{self, Unbounded, wire};
 use tokio::time::Instant;
 
+pub use self::differences::Run;
+pub use self::watches::{NamesWatch, NamesWatches};
 use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Usage, pages};
 use crate::access::{Principal, after_prefix};
 use crate::calls::BULK_LINES;
@@ -27,7 +32,7 @@ const RETRY: Duration = Duration::from_millis(100);
 const BOUNDS_BYTES_MAX: usize = 512 << 10;
 
 /// Selects the names of keys.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NamesQuery {
     /// The prefix of all names.
     pub prefix: Arc<str>,
@@ -63,6 +68,8 @@ pub enum NamesRequest {
         from: Option<Arc<str>>,
         /// Approximate maximum size of the page.
         bytes_max: u64,
+        /// The listing that the member has, if any. Its digests are salted with `revision`.
+        runs: Vec<Run>,
     },
 }
 
@@ -82,6 +89,17 @@ pub enum NamesReply {
         /// Where the next page starts.
         next: Option<Arc<str>>,
     },
+    /// The changes to the listing that the member has.
+    Differences {
+        /// The revision of the listing.
+        revision: u64,
+        /// A revision at or after the last deletion under the prefix.
+        deleted_until: u64,
+        /// The names in the runs that differ. Its `changed` ignores deletions.
+        names: Names,
+        /// The numbers of those runs, in order.
+        replaced: Vec<u64>,
+    },
     /// A response that any request can get.
     General(Answer),
 }
@@ -90,8 +108,12 @@ pub enum NamesReply {
 wire! {
     struct NamesQuery { prefix, separator, bounds: Unbounded }
     struct Names { names: Unbounded, has_hidden, changed }
-    enum NamesRequest { 22 Page { query, position, revision, from, bytes_max } }
-    enum NamesReply { 23 Page { revision, is_first, deleted_until, names, next }, else General }
+    enum NamesRequest { 22 Page { query, position, revision, from, bytes_max, runs: Unbounded } }
+    enum NamesReply {
+        23 Page { revision, is_first, deleted_until, names, next },
+        24 Differences { revision, deleted_until, names, replaced: Unbounded },
+        else General
+    }
 }
 
 impl NamesQuery {
@@ -159,13 +181,43 @@ impl NamesQuery {
 
     /// Lists all names.
     pub fn list(&self, pairs: &Pairs) -> Names {
+        self.list_within(pairs, usize::MAX).unwrap_or_default()
+    }
+
+    /// Lists all names, unless they need more than this many pages.
+    fn list_within(&self, pairs: &Pairs, pages_max: usize) -> Option<Names> {
         let (mut all, mut next) = self.page(pairs, "", PAGE_BYTES_MAX);
-        while let Some(from) = next {
+        for _ in 1..pages_max {
+            let Some(from) = next.take() else { break };
             let (page, following) = self.page(pairs, &from, PAGE_BYTES_MAX);
             all.names.extend(page.names);
             next = following;
         }
-        all
+        next.is_none().then_some(all)
+    }
+}
+
+impl NamesReply {
+    /// Turns the differences from these names into a page with the whole listing.
+    fn completed_with(self, known: &[Arc<str>]) -> Self {
+        match self {
+            Self::Differences {
+                revision,
+                deleted_until,
+                mut names,
+                replaced,
+            } => {
+                differences::complete(&mut names, &replaced, known);
+                Self::Page {
+                    revision,
+                    is_first: true,
+                    deleted_until,
+                    names,
+                    next: None,
+                }
+            }
+            other => other,
+        }
     }
 }
 
@@ -177,6 +229,8 @@ struct Listing {
     from: Option<Arc<str>>,
     /// 0 asks only for the index.
     page_bytes: u64,
+    /// The listing to which the first request compares.
+    runs: Vec<Run>,
 }
 
 impl Listing {
@@ -187,6 +241,7 @@ impl Listing {
             revision: self.revision,
             from: self.from.clone(),
             bytes_max: self.page_bytes,
+            runs: self.runs.clone(),
         };
         wire::encode(&request).into()
     }
@@ -201,8 +256,8 @@ impl ConsistentKv {
         principal: &Principal,
         usage: Usage,
     ) -> Result<Names, ConsistentError> {
-        self.list_names(query, principal, usage, pages::BYTES_MIN)
-            .await
+        let listing = self.list_names(query, principal, usage, pages::BYTES_MIN, &[]);
+        Ok(listing.await?.0)
     }
 
     /// Like [`ConsistentKv::names`], but returns only the revision of the last change.
@@ -213,30 +268,35 @@ impl ConsistentKv {
         principal: &Principal,
         usage: Usage,
     ) -> Result<u64, ConsistentError> {
-        let names = self.list_names(query, principal, usage, 0).await?;
+        let (names, _revision) = self.list_names(query, principal, usage, 0, &[]).await?;
         Ok(names.changed)
     }
 
+    /// Returns the names, and a revision at or before their own. Of the `known` names, it fetches
+    /// only those that are next to a change.
     async fn list_names(
         &self,
         query: &NamesQuery,
         principal: &Principal,
         usage: Usage,
         page_bytes: u64,
-    ) -> Result<Names, ConsistentError> {
+        known: &[Arc<str>],
+    ) -> Result<(Names, u64), ConsistentError> {
         let bounds_bytes: usize = query.bounds.iter().map(|bound| bound.len() + 3).sum();
         if bounds_bytes <= BOUNDS_BYTES_MAX
-            && let Some(names) = self.ask_for_names(query, page_bytes).await?
+            && let Some(listing) = self.ask_for_names(query, page_bytes, known).await?
         {
-            return Ok(names);
+            return Ok((listing.names, listing.revision));
         }
         let parts = [Part::Prefix(Arc::clone(&query.prefix))];
         let kv = self.node().readable_keys(&parts, principal, usage).await?;
+        let revision = kv.replica().revision();
         let (pairs, changed) = kv.listing(&query.prefix);
-        Ok(Names {
+        let names = Names {
             changed,
             ..query.list(&pairs)
-        })
+        };
+        Ok((names, revision))
     }
 
     /// Returns `None` if the voter does not know the request, as in 0.1.4.
@@ -244,19 +304,23 @@ impl ConsistentKv {
         &self,
         query: &NamesQuery,
         page_bytes: u64,
-    ) -> Result<Option<Names>, ConsistentError> {
+        known: &[Arc<str>],
+    ) -> Result<Option<Listing>, ConsistentError> {
         let view = self.node().view();
+        let revision = view.follower().revision_min();
         let mut listing = Listing {
             names: Names::default(),
-            revision: view.follower().revision_min(),
+            revision,
             from: None,
             page_bytes,
+            runs: differences::runs_of(known, revision),
         };
         let mut deadline = Instant::now() + REPLICA_TIMEOUT;
         let part = Part::Prefix(Arc::clone(&query.prefix));
         loop {
             let began = Instant::now();
-            match self.fetch_page(query, &listing).await {
+            let reply = self.fetch_page(query, &listing).await;
+            match reply.map(|reply| reply.completed_with(known)) {
                 Some(NamesReply::General(Answer::Refused(_))) => return Ok(None),
                 Some(NamesReply::Page {
                     revision,
@@ -273,6 +337,7 @@ impl ConsistentKv {
                         listing.names.names.extend(names.names);
                         deadline = Instant::now() + REPLICA_TIMEOUT;
                     }
+                    listing.runs.clear();
                     listing.revision = revision;
                     listing.from = next.filter(|_| page_bytes > 0);
                     if listing.from.is_none() {
@@ -294,7 +359,7 @@ impl ConsistentKv {
         }
         let deleted_until = self.replica().deleted_until(&query.prefix);
         listing.names.changed = listing.names.changed.max(deleted_until);
-        Ok(Some(listing.names))
+        Ok(Some(listing))
     }
 
     async fn fetch_page(&self, query: &NamesQuery, listing: &Listing) -> Option<NamesReply> {
@@ -302,7 +367,7 @@ impl ConsistentKv {
         let voter = node.replica_source()?;
         let request = listing.request(query, self.read(super::ConsistentStore::position));
         // Renewals and confirmations must not wait behind a large page.
-        let is_large = listing.page_bytes > pages::BYTES_MIN;
+        let is_large = listing.page_bytes > pages::BYTES_MIN || !listing.runs.is_empty();
         let line = service(0) + if is_large { BULK_LINES } else { 0 };
         let response = node.call_patiently(line, &voter, service(0), request, CALL_TIMEOUT);
         wire::decode(&response.await.ok()?).ok()

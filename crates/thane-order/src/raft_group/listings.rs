@@ -67,6 +67,7 @@ impl<M: Member> RaftGroup<M> {
             revision,
             from,
             bytes_max,
+            runs,
         } = request;
         let replica = &self.shared.replica;
         timeout(APPLY_WAIT, replica.reaches(revision)).await.ok()?;
@@ -76,6 +77,14 @@ impl<M: Member> RaftGroup<M> {
             Some(continued) => continued,
             None => (replica.prefix_snapshot(&query.prefix, position)?, "".into()),
         };
+        if let Some((names, replaced)) = query.differences(&keys.pairs, &runs, revision) {
+            return Some(NamesReply::Differences {
+                revision: keys.revision,
+                deleted_until: keys.deleted_until,
+                names,
+                replaced,
+            });
+        }
         let (names, next) = query.page(&keys.pairs, &from, bytes_max);
         let needs_more = next.is_some() && bytes_max > 0;
         let reply = NamesReply::Page {

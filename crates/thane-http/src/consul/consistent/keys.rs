@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use thane::access::{Kind, Need, Principal};
 use thane::consistent::{
-    ConsistentKv, IdenticalCas, NamesQuery, Pair, Pairs, Part, Scope, SessionId, Step, Usage, Why,
-    limits,
+    ConsistentKv, IdenticalCas, NamesQuery, NamesWatch, Pair, Pairs, Part, Scope, SessionId, Step,
+    Usage, Why, limits,
 };
 
 use super::{Mode, Payload, Source, keys_of, keys_to_write, read_once, respond, undecided};
@@ -64,15 +64,15 @@ async fn read(asked: ApiRequest) -> Reply {
     {
         let query = &NamesQuery::new(key, separator, principal);
         let scope = &Scope::Prefix(key.clone());
-        let list = |kv| Box::pin(list_at_voter(kv, &asked, query, request));
-        return Box::pin(respond(
-            api,
-            params,
-            scope,
-            Source::Voter(query, principal),
-            list,
-        ))
-        .await;
+        let is_blocking = blocking::known_index(params)? > 0;
+        let watch = is_blocking.then(|| api.keys().names.watch(query));
+        let list = |kv| Box::pin(list_at_voter(kv, &asked, query, watch.as_ref(), request));
+        let source = Source::Voter(query, principal);
+        let reply = Box::pin(respond(api, params, scope, source, list)).await;
+        if let Some(watch) = watch {
+            watch.linger();
+        }
+        return reply;
     }
     if !wanted.is_one_key() {
         let scope = &Scope::Prefix(key.clone());
@@ -147,11 +147,16 @@ async fn list_at_voter(
     kv: ConsistentKv,
     asked: &ApiRequest,
     query: &NamesQuery,
+    watch: Option<&NamesWatch>,
     request: &str,
 ) -> Result<Answer, ApiError> {
     let principal = &asked.principal;
     let usage = Mode::read(&asked.params)?.usage();
-    let listed = kv.names(query, principal, usage).await.map_err(undecided)?;
+    let listed = match watch {
+        Some(watch) => watch.names(&kv, principal, usage).await,
+        None => kv.names(query, principal, usage).await,
+    };
+    let listed = listed.map_err(undecided)?;
     if listed.has_hidden {
         principal.note_hidden();
     }

@@ -76,6 +76,24 @@ proptest! {
     }
 }
 
+proptest! {
+    #[test]
+    fn differences_turn_any_listing_into_the_current_one(
+        before in prop::collection::vec("[a-e./]{1,6}", 400),
+        added in prop::collection::vec("[ -~]{1,6}", 0..4),
+        (deleted, separator, salt) in (0..400_usize, "/?", any::<u64>()),
+    ) {
+        let query = NamesQuery::new("", &separator, &Principal::internal());
+        let known = query.list(&pairs(&before)).names;
+        let current = pairs(&[&before[deleted..], &added[..]].concat());
+        let runs = differences::runs_of(&known, salt);
+        let (mut names, replaced) = query.differences(&current, &runs, salt).unwrap();
+        prop_assert!(replaced.len() <= deleted + added.len());
+        differences::complete(&mut names, &replaced, &known);
+        prop_assert_eq!(names, query.list(&current));
+    }
+}
+
 #[test]
 fn a_listing_loads_only_the_prefixes_and_keys_that_its_rules_allow() {
     let rules = Rules::default()

@@ -2,7 +2,9 @@
 
 use thane::Freshness;
 use thane::access::Principal;
-use thane::consistent::{ConsistentKv, ConsistentStore, NamesQuery, Part, Scope, Session, Usage};
+use thane::consistent::{
+    ConsistentKv, ConsistentStore, NamesQuery, NamesWatches, Part, Scope, Session, Usage,
+};
 
 use super::*;
 
@@ -287,7 +289,7 @@ async fn a_voter_lists_names_at_one_revision_and_reports_their_changes() {
         listed
             .names
             .iter()
-            .map(|it| it.to_string())
+            .map(ToString::to_string)
             .eq((0..300).map(name))
     );
     assert!((net.usage("member") - before).bytes() < 120_000);
@@ -299,6 +301,40 @@ async fn a_voter_lists_names_at_one_revision_and_reports_their_changes() {
     timeout(SECOND / 10, changes.next()).await.unwrap();
     let index = kv.index_of_names(&query, &principal, Usage::Client).await;
     assert_eq!(index, Ok(written.modified));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_watchers_of_a_large_listing_share_its_differences() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    let name = |number| format!("jobs/{number:03}{}", "x".repeat(100));
+    for number in 0..900 {
+        keys.put(&name(number), "").await.unwrap();
+    }
+    let node = member(&net, "member").await;
+    let parts = [Part::Changes("jobs/".into())];
+    let kv = node.consistent_parts(&parts, Usage::Client).await.unwrap();
+    let principal = Principal::internal();
+    let query = NamesQuery::new("jobs/", "", &principal);
+    let watches = NamesWatches::default();
+    let [first, second] = [(); 2].map(|()| watches.watch(&query));
+    kv.catch_up().await.unwrap();
+    first.names(&kv, &principal, Usage::Client).await.unwrap();
+
+    let deletion = Step::DeleteTree(name(450).into());
+    keys.transact(vec![deletion]).await.unwrap();
+    kv.catch_up().await.unwrap();
+    let before = net.usage("member");
+    let (first, second) = tokio::join!(
+        first.names(&kv, &principal, Usage::Client),
+        second.names(&kv, &principal, Usage::Client)
+    );
+    // All names have 98 kB. Their digests and one run have 7 kB.
+    assert!((net.usage("member") - before).bytes() < 12_000);
+    assert_eq!(first, second);
+    let expected = (0..900).filter(|number| *number != 450).map(name);
+    let listed = first.unwrap().names;
+    assert!(listed.iter().map(ToString::to_string).eq(expected));
 }
 
 #[tokio::test(start_paused = true)]

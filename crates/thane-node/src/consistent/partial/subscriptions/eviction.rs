@@ -30,10 +30,26 @@ const SMALL_BYTES: usize = 4 << 10;
 pub(in crate::consistent) struct Oversized {
     bytes: usize,
     bytes_max: usize,
+    /// Whether the load has all keys, because the parts in use are too many to ask for each.
+    is_overflow: bool,
 }
 
 impl From<Oversized> for Error {
-    fn from(Oversized { bytes, bytes_max }: Oversized) -> Self {
+    fn from(
+        Oversized {
+            bytes,
+            bytes_max,
+            is_overflow,
+        }: Oversized,
+    ) -> Self {
+        if is_overflow {
+            return Self::overloaded(format!(
+                "this agent's clients use more keys than it can follow one by one ({PARTS_MAX}), \
+                 and all consistent keys do not fit into the {} KiB that its memory limit leaves \
+                 for them; watch a prefix instead of its keys, use a voter, or raise the limit",
+                bytes_max >> 10
+            ));
+        }
         Self::overloaded(format!(
             "the request needs {} KiB of consistent keys, which do not fit into the {} KiB that this \
              agent's memory limit leaves for them; read a narrower prefix, use a voter, or raise the \
@@ -150,14 +166,22 @@ impl Subscriptions {
         if let Some(unused) = self.least_recently_used(excess, part) {
             return self.remove(&unused);
         }
-        let bytes_max = self.bytes_max;
-        self.refuse(part, Oversized { bytes, bytes_max });
+        let reason = Oversized {
+            bytes,
+            bytes_max: self.bytes_max,
+            is_overflow: false,
+        };
+        self.refuse(part, reason);
     }
 
     /// Ends the load of a part that does not fit into a poll, if all keys do not fit into memory either.
     pub(super) fn refuse_if_hopeless(&mut self, part: &Part) {
         let reason = self.oversized(&Part::everything());
         if let Some(reason) = reason.filter(|_| !self.entries[part].is_loaded) {
+            let reason = Oversized {
+                is_overflow: true,
+                ..reason
+            };
             self.refuse(part, reason);
             self.progress += 1;
         }
