@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::LazyLock;
 
 /// A cgroup with a memory limit.
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +44,13 @@ pub fn limit(root: &Path) -> Option<u64> {
         .map(|group| group.limit)
         .chain(kilobytes(&machine, "MemTotal:"))
         .min()
+}
+
+/// Returns a share (1/n) of this process's [`limit`], in bytes.
+pub fn share(n: u64) -> usize {
+    static LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| limit(Path::new("/")));
+    let bytes = LIMIT.and_then(|limit| usize::try_from(limit / n).ok());
+    bytes.unwrap_or(usize::MAX)
 }
 
 /// Returns the limit of a cgroup or of `ulimit -d` that has the least room left.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use thane::memory;
 use thane::sync::lock;
 
 use super::blocking::Answer;
@@ -13,6 +14,9 @@ const ENTRIES_MAX: usize = 4096;
 /// Maximum total size of the cached requests and bodies. A single response above this limit is
 /// still cached, as the only entry, because large responses benefit most from sharing.
 const BYTES_MAX: usize = 32 << 20;
+/// A cache takes at most this share (1/n) of the memory limit. There are several, and the data itself
+/// needs a quarter.
+const MEMORY_SHARE: u64 = 32;
 /// Minimum body size for caching a response whose version is unknown. Such an entry saves memory,
 /// but no work.
 const SHARED_BYTES_MIN: usize = 16 << 10;
@@ -58,7 +62,8 @@ impl<V: Copy + PartialEq> Cache<V> {
                 version = version.or(former_version);
             }
         }
-        if entries.by_request.len() >= ENTRIES_MAX || entries.bytes + size(&answer) > BYTES_MAX {
+        let bytes_max = BYTES_MAX.min(memory::share(MEMORY_SHARE));
+        if entries.by_request.len() >= ENTRIES_MAX || entries.bytes + size(&answer) > bytes_max {
             // Responses that are still in demand are cached again by their next request.
             entries.by_request.clear();
             entries.bytes = 0;

@@ -1,7 +1,6 @@
 //! Connects a node to its [`View`], which starts on first use.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, RwLock, Weak};
 use std::time::Duration;
@@ -236,10 +235,8 @@ impl Node {
             let view = View::partial(self.name(), self.feature::<Replicas>().started);
             view.follower().displaced = self.feature::<Replicas>().displaced.clone();
             view.follower().last_write = self.last_write(0);
-            if let Some(limit) = crate::memory::limit(Path::new("/")) {
-                let bytes = usize::try_from(limit / MEMORY_SHARE).unwrap_or(usize::MAX);
-                view.follower().limit_memory(bytes);
-            }
+            view.follower()
+                .limit_memory(crate::memory::share(MEMORY_SHARE));
             let replica = view.clone();
             self.track_highest_revision(move || replica.highest_revision());
             let link = NodeLink(Arc::downgrade(&self.inner), self.inner.hub.marks());

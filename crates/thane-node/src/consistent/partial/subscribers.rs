@@ -4,8 +4,6 @@
 mod interests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use thane_core::consistent::{ConsistentStore, Part};
@@ -25,14 +23,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The memory that a member or a part takes, besides its name.
 const ENTRY_BYTES: usize = 256;
 /// Maximum memory for all sets. It is enough for 5,000 members with 150 parts each on one voter.
-const BYTES_MAX: u64 = 256 << 20;
+const BYTES_MAX: usize = 256 << 20;
 /// The sets take at most this share (1/n) of the memory limit, because the keys need the rest.
 const MEMORY_SHARE: u64 = 8;
-
-static BUDGET: LazyLock<usize> = LazyLock::new(|| {
-    let limit = memory::limit(Path::new("/")).unwrap_or(u64::MAX);
-    BYTES_MAX.min(limit / MEMORY_SHARE) as usize
-});
 
 /// A member, and the number of one of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,7 +83,7 @@ impl Default for Subscribers {
             interests: Interests::default(),
             issued: 0,
             bytes: 0,
-            bytes_max: *BUDGET,
+            bytes_max: BYTES_MAX.min(memory::share(MEMORY_SHARE)),
             swept: None,
         }
     }
