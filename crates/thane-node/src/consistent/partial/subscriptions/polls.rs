@@ -19,6 +19,9 @@ use crate::topics::authority::wanted::{Amendment, Ask, PARTS_MAX, Segment, Wante
 
 /// Maximum total length of the keys and prefixes in a request, which must fit into a call.
 const TEXT_BYTES_MAX: usize = 512 << 10;
+/// Notices are admitted up to this number of parts, because no prefix can replace one. They get half of
+/// a poll's reserve, and parts that have already loaded get the rest.
+const NOTICES_UNTIL: usize = PARTS_MAX + PARTS_MAX / 2;
 /// The time that a page should take. Reads and writes wait for the page in flight, but on a satellite
 /// link, pages grow only if this exceeds the three round trips that TCP needs to open its window.
 const PAGE_TIME: Duration = Duration::from_millis(2500);
@@ -101,17 +104,25 @@ impl Subscriptions {
         parts
     }
 
+    /// Whether the voter should follow this part. Polls have room for twice [`PARTS_MAX`].
     fn is_wanted(&self, part: &Part) -> bool {
         if *part == Part::Summary || self.loaded.encloses(part) {
             return false;
         }
         let registration = &self.registration;
+        // Readers rely on it, or the voter is already sending it.
+        if self.entries[part].is_loaded || registration.contains(part) {
+            return true;
+        }
+        // These replace all parts that do not fit.
+        if Part::everything().contains(part) {
+            return true;
+        }
+        if matches!(part, Part::Changes(_)) {
+            return registration.len() < NOTICES_UNTIL;
+        }
         let text_bytes = registration.text_bytes() + part.text_bytes();
-        let fits = registration.len() < PARTS_MAX && text_bytes <= TEXT_BYTES_MAX;
-        // No prefix encloses a notice, so it could not load in any other way.
-        let is_notice = matches!(part, Part::Changes(_)) && registration.len() < PARTS_MAX * 3 / 2;
-        let is_known = self.entries[part].is_loaded || registration.contains(part);
-        fits || is_notice || is_known || Part::everything().contains(part)
+        registration.len() < PARTS_MAX && text_bytes <= TEXT_BYTES_MAX
     }
 
     fn ask(&self, part: Part, entry: &Entry) -> Ask {
