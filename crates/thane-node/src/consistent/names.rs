@@ -1,33 +1,30 @@
 //! Listings of key names. A voter computes them for a partial replica, which thus loads no values.
 
 mod differences;
+mod listing;
 mod watches;
 
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use thane_core::Error;
 use thane_core::consistent::{Pairs, Part, Position};
-use thane_core::{Error, Freshness};
 use thane_wire::wire::{self, Unbounded, wire};
 use tokio::time::Instant;
 
 pub use self::differences::Run;
+use self::listing::{Listing, Next};
 pub use self::watches::{NamesWatch, NamesWatches};
-use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Usage, pages};
+use super::{ConsistentError, ConsistentKv, Usage, pages};
 use crate::access::{Principal, after_prefix};
 use crate::calls::BULK_LINES;
 use crate::topics::authority::{Answer, service};
 
 /// Maximum size of a page, before its last name.
 const PAGE_BYTES_MAX: u64 = 256 << 10;
-/// The time that a page should take.
-const PAGE_TIME: Duration = Duration::from_secs(2);
 /// The timeout of a page on a fast line. It exceeds the time for which a voter waits for a revision.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause after a failed page, in which the replica may move to another voter.
-const RETRY: Duration = Duration::from_millis(100);
 /// Maximum size of the bounds in a request, which must fit into a call.
 const BOUNDS_BYTES_MAX: usize = 512 << 10;
 
@@ -197,56 +194,6 @@ impl NamesQuery {
     }
 }
 
-impl NamesReply {
-    /// Turns the differences from these names into a page with the whole listing.
-    fn completed_with(self, known: &[Arc<str>]) -> Self {
-        match self {
-            Self::Differences {
-                revision,
-                deleted_until,
-                mut names,
-                replaced,
-            } => {
-                differences::complete(&mut names, &replaced, known);
-                Self::Page {
-                    revision,
-                    is_first: true,
-                    deleted_until,
-                    names,
-                    next: None,
-                }
-            }
-            other => other,
-        }
-    }
-}
-
-/// A listing whose pages are arriving.
-#[derive(Debug)]
-struct Listing {
-    names: Names,
-    revision: u64,
-    from: Option<Arc<str>>,
-    /// 0 asks only for the index.
-    page_bytes: u64,
-    /// The listing to which the first request compares.
-    runs: Vec<Run>,
-}
-
-impl Listing {
-    fn request(&self, query: &NamesQuery, position: Position) -> Bytes {
-        let request = NamesRequest::Page {
-            query: query.clone(),
-            position,
-            revision: self.revision,
-            from: self.from.clone(),
-            bytes_max: self.page_bytes,
-            runs: self.runs.clone(),
-        };
-        wire::encode(&request).into()
-    }
-}
-
 impl ConsistentKv {
     /// Lists names without loading their keys. The result is at least as new as this member's replica.
     #[doc(hidden)]
@@ -286,7 +233,7 @@ impl ConsistentKv {
         if bounds_bytes <= BOUNDS_BYTES_MAX
             && let Some(listing) = self.ask_for_names(query, page_bytes, known).await?
         {
-            return Ok((listing.names, listing.revision));
+            return Ok(listing);
         }
         let parts = [Part::Prefix(Arc::clone(&query.prefix))];
         let kv = self.node().readable_keys(&parts, principal, usage).await?;
@@ -305,70 +252,48 @@ impl ConsistentKv {
         query: &NamesQuery,
         page_bytes: u64,
         known: &[Arc<str>],
-    ) -> Result<Option<Listing>, ConsistentError> {
+    ) -> Result<Option<(Names, u64)>, ConsistentError> {
         let view = self.node().view();
-        let revision = view.follower().revision_min();
-        let mut listing = Listing {
-            names: Names::default(),
-            revision,
-            from: None,
-            page_bytes,
-            runs: differences::runs_of(known, revision),
-        };
-        let mut deadline = Instant::now() + REPLICA_TIMEOUT;
-        let part = Part::Prefix(Arc::clone(&query.prefix));
+        let revision_min = view.follower().revision_min();
+        let mut listing = Listing::new(revision_min, page_bytes, known, Instant::now());
         loop {
-            let began = Instant::now();
+            let sent = Instant::now();
             let reply = self.fetch_page(query, &listing).await;
-            match reply.map(|reply| reply.completed_with(known)) {
-                Some(NamesReply::General(Answer::Refused(_))) => return Ok(None),
-                Some(NamesReply::Page {
-                    revision,
-                    is_first,
-                    deleted_until,
-                    names,
-                    next,
-                }) => {
-                    if is_first {
-                        let deleted_until = view.follower().raise_index(&part, deleted_until);
-                        let changed = names.changed.max(deleted_until);
-                        listing.names = Names { changed, ..names };
-                    } else {
-                        listing.names.names.extend(names.names);
-                        deadline = Instant::now() + REPLICA_TIMEOUT;
-                    }
-                    listing.runs.clear();
-                    listing.revision = revision;
-                    listing.from = next.filter(|_| page_bytes > 0);
-                    if listing.from.is_none() {
-                        break;
-                    }
-                    let fitting = pages::next_size(listing.page_bytes, began.elapsed(), PAGE_TIME);
-                    listing.page_bytes = fitting.min(PAGE_BYTES_MAX);
-                }
-                _ if self.freshness() != Freshness::Current => return Err(self.no_listing()),
-                _ => self.node().pause(RETRY).await,
+            match listing.receive(reply, self.freshness(), sent, Instant::now()) {
+                Next::Request(pause) => self.node().pause(pause).await,
+                Next::Complete => break,
+                Next::Unsupported => return Ok(None),
+                Next::Unavailable => return Err(self.no_listing()),
             }
             self.node().ensure_running()?;
-            if Instant::now() >= deadline {
-                return Err(self.no_listing());
-            }
         }
+        let part = Part::Prefix(Arc::clone(&query.prefix));
         if !view.show(&[part], listing.revision).await {
             return Err(self.no_listing());
         }
-        let deleted_until = self.replica().deleted_until(&query.prefix);
-        listing.names.changed = listing.names.changed.max(deleted_until);
-        Ok(Some(listing))
+        let deleted = self.last_deletion(query, listing.deleted_until, listing.revision);
+        let mut names = listing.names;
+        names.changed = names.changed.max(deleted);
+        Ok(Some((names, listing.revision)))
     }
 
-    async fn fetch_page(&self, query: &NamesQuery, listing: &Listing) -> Option<NamesReply> {
+    /// Returns a revision at or after the last deletion in a listing at `revision`, and at least as high
+    /// as this member has reported before. It excludes later deletions, which a client that blocks on it
+    /// would never see.
+    fn last_deletion(&self, query: &NamesQuery, at_voter: u64, revision: u64) -> u64 {
+        let seen = at_voter.max(self.replica().deleted_until(&query.prefix));
+        let part = Part::Prefix(Arc::clone(&query.prefix));
+        let reported = self.node().view().follower().raise_index(&part, seen);
+        reported.min(revision)
+    }
+
+    async fn fetch_page(&self, query: &NamesQuery, listing: &Listing<'_>) -> Option<NamesReply> {
         let node = self.node();
         let voter = node.replica_source()?;
         let request = listing.request(query, self.read(super::ConsistentStore::position));
+        let request = wire::encode(&request).into();
         // Renewals and confirmations must not wait behind a large page.
-        let is_large = listing.page_bytes > pages::BYTES_MIN || !listing.runs.is_empty();
-        let line = service(0) + if is_large { BULK_LINES } else { 0 };
+        let line = service(0) + if listing.is_bulk() { BULK_LINES } else { 0 };
         let response = node.call_patiently(line, &voter, service(0), request, CALL_TIMEOUT);
         wire::decode(&response.await.ok()?).ok()
     }

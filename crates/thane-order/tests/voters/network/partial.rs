@@ -3,7 +3,8 @@
 use thane::Freshness;
 use thane::access::Principal;
 use thane::consistent::{
-    ConsistentKv, ConsistentStore, NamesQuery, NamesWatches, Part, Scope, Session, Usage,
+    ConsistentKv, ConsistentStore, NamesQuery, NamesWatch, NamesWatches, Part, Scope, Session,
+    Usage,
 };
 
 use super::*;
@@ -303,25 +304,34 @@ async fn a_voter_lists_names_at_one_revision_and_reports_their_changes() {
     assert_eq!(index, Ok(written.modified));
 }
 
+fn job(number: usize) -> String {
+    format!("jobs/{number:03}{}", "x".repeat(100))
+}
+
+/// Writes 900 jobs, and returns the handle of a member that is notified of their changes.
+async fn follow_jobs(net: &Network, keys: &ConsistentKv) -> ConsistentKv {
+    for number in 0..900 {
+        keys.put(&job(number), "").await.unwrap();
+    }
+    let node = member(net, "member").await;
+    let parts = [Part::Changes("jobs/".into()), Part::Key(job(0).into())];
+    let kv = node.consistent_parts(&parts, Usage::Client).await.unwrap();
+    kv.catch_up().await.unwrap();
+    kv
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_watchers_of_a_large_listing_share_its_differences() {
     let net = Network::new(7);
     let (_voters, keys) = start_with_key(&net).await;
-    let name = |number| format!("jobs/{number:03}{}", "x".repeat(100));
-    for number in 0..900 {
-        keys.put(&name(number), "").await.unwrap();
-    }
-    let node = member(&net, "member").await;
-    let parts = [Part::Changes("jobs/".into())];
-    let kv = node.consistent_parts(&parts, Usage::Client).await.unwrap();
+    let kv = follow_jobs(&net, &keys).await;
     let principal = Principal::internal();
     let query = NamesQuery::new("jobs/", "", &principal);
     let watches = NamesWatches::default();
     let [first, second] = [(); 2].map(|()| watches.watch(&query));
-    kv.catch_up().await.unwrap();
     first.names(&kv, &principal, Usage::Client).await.unwrap();
 
-    let deletion = Step::DeleteTree(name(450).into());
+    let deletion = Step::DeleteTree(job(450).into());
     keys.transact(vec![deletion]).await.unwrap();
     kv.catch_up().await.unwrap();
     let before = net.usage("member");
@@ -332,9 +342,79 @@ async fn the_watchers_of_a_large_listing_share_its_differences() {
     // All names have 98 kB. Their digests and one run have 7 kB.
     assert!((net.usage("member") - before).bytes() < 12_000);
     assert_eq!(first, second);
-    let expected = (0..900).filter(|number| *number != 450).map(name);
+    let expected = (0..900).filter(|number| *number != 450).map(job);
     let listed = first.unwrap().names;
     assert!(listed.iter().map(ToString::to_string).eq(expected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn listings_are_kept_only_within_their_memory() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    let kv = follow_jobs(&net, &keys).await;
+    let principal = Principal::internal();
+    let watches = NamesWatches::with_memory(200_000);
+    let [first, second] =
+        ["", "+"].map(|it| watches.watch(&NamesQuery::new("jobs/", it, &principal)));
+    let is_kept = async |watch: &NamesWatch| {
+        let list = async || _ = watch.names(&kv, &principal, Usage::Client).await.unwrap();
+        list().await;
+        bytes_during(&net, "member", list()).await == 0
+    };
+    assert!(is_kept(&first).await);
+    assert!(!is_kept(&second).await);
+    drop(first);
+    assert!(is_kept(&second).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_watchers_of_a_listing_fail_together() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    let kv = follow_jobs(&net, &keys).await;
+    let query = NamesQuery::new("jobs/", "", &Principal::internal());
+    let watches = NamesWatches::default();
+    let list = || {
+        let (watch, kv) = (watches.watch(&query), kv.clone());
+        async move {
+            watch
+                .names(&kv, &Principal::internal(), Usage::Client)
+                .await
+        }
+    };
+    for voter in VOTERS {
+        net.cut(voter, "member");
+    }
+    let clients: JoinSet<_> = (0..50).map(|_| list()).collect();
+    let results = timeout(15 * SECOND, clients.join_all()).await.unwrap();
+    assert!(results.iter().all(Result::is_err));
+
+    net.heal();
+    while kv.catch_up().await.is_err() {
+        sleep(SECOND).await;
+    }
+    assert_eq!(list().await.unwrap().names.len(), 900);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_index_of_a_listing_excludes_a_deletion_that_it_does_not_show() {
+    let net = Network::new(7);
+    let (_voters, keys) = start_with_key(&net).await;
+    let kv = follow_jobs(&net, &keys).await;
+    net.delay(SECOND / 100);
+    let principal = Principal::internal();
+    let query = NamesQuery::new("jobs/", "", &principal);
+    let delete = async {
+        keys.transact(vec![Step::DeleteTree(job(0).into())])
+            .await
+            .unwrap();
+        kv.catch_up().await.unwrap();
+    };
+    let (listed, ()) = tokio::join!(kv.names(&query, &principal, Usage::Client), delete);
+    let listed = listed.unwrap();
+    assert_eq!(listed.names.len(), 900, "the listing began first");
+    let index = kv.index_of_names(&query, &principal, Usage::Client).await;
+    assert!(listed.changed < index.unwrap());
 }
 
 #[tokio::test(start_paused = true)]
