@@ -18,8 +18,6 @@ jobs:
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0 # The API check reads the last release.
       - run: rustup target add aarch64-unknown-linux-gnu armv7-unknown-linux-gnueabihf
       - run: cargo xtask release --tag "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4

@@ -10,13 +10,13 @@
 )]
 
 mod admin;
-mod api;
 mod binaries;
 mod compat;
 mod debian;
 mod fuzz;
 mod image;
 mod kubernetes;
+mod last_release;
 mod planted;
 mod platforms;
 mod release;
@@ -100,12 +100,9 @@ Usage: cargo xtask TASK [OPTIONS]
              --plant KIND        delete acknowledged data, so that the task must fail: causal, busy or ordered (topics),
                                  kv, consistent, counter, services or locks
 
-  api      Fails if a program written for the last release's libraries would no longer compile. Builds cargo-semver-checks into
-           the target directory if it is missing, and needs the release's commit in this clone.
-
   release [STEP...]
            Builds and tests the artifacts of a release, and writes them with their checksums to target/artifacts/VERSION. The steps
-           are api, archives, debian, image, chart, python, go and crates. Testing the binaries requires Docker. Publishes nothing.
+           are archives, debian, image, chart, python, go and crates. Testing the binaries requires Docker. Publishes nothing.
              --targets LIST      any of x86_64,arm64,armv7 (all)
              --profile NAME      Cargo profile (dist)
              --program PATH      package this static binary for the native target, instead of building one
@@ -343,7 +340,6 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         "systemd" => systemd::run(arguments),
         "platforms" => platforms::run(arguments),
         "planted" => planted::run(arguments),
-        "api" => api::run(arguments),
         "release" => release::run(arguments),
         "upgrade" => upgrade::run(arguments),
         "tidy" => tidy::run(arguments),

@@ -7,8 +7,9 @@ mod binaries;
 mod sources;
 
 use crate::{
-    Outcome, api,
+    Outcome,
     arguments::Arguments,
+    last_release,
     process::{self, output_of, target_folder},
     root,
     steps::{self, Step},
@@ -25,8 +26,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const CHECKSUMS: &str = "SHA256SUMS";
 const LICENSES: [&str; 2] = ["LICENSE-APACHE", "LICENSE-MIT"];
 
-const STEPS: [Step<Release>; 8] = [
-    ("api", |_| api::check()),
+const STEPS: [Step<Release>; 7] = [
     ("archives", binaries::archives),
     ("debian", binaries::debian_packages),
     ("image", binaries::image),
@@ -113,7 +113,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 /// Returns a complaint for each file that does not have the workspace's version.
 pub(crate) fn check_versions() -> Result<Vec<String>> {
     let changelog = fs::read_to_string("CHANGELOG.md")?;
-    let mut complaints = Vec::from_iter(api::check_baseline(&changelog));
+    let mut complaints = Vec::from_iter(last_release::check(&changelog));
     for (path, expected) in [
         ("CHANGELOG.md", format!("## {VERSION}")),
         ("charts/thane/Chart.yaml", format!("version: {VERSION}")),

@@ -6,9 +6,8 @@ use self::host::{Host, Network};
 use crate::{
     Outcome,
     admin::Admin,
-    api::RELEASED_COMMIT,
     arguments::Arguments,
-    debian, image, packages,
+    debian, image, last_release, packages,
     process::output_of,
     steps::{self, Step, eventually},
     toolchain::Architecture,
@@ -116,7 +115,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 /// Unpacks the source of the last release.
 fn released_source() -> Result<PathBuf> {
     let directory = steps::empty_directory("staging/released")?;
-    let unpack = format!(r#"git archive {RELEASED_COMMIT} | tar --extract --directory "$0""#);
+    let commit = last_release::COMMIT;
+    let unpack = format!(r#"git archive {commit} | tar --extract --directory "$0""#);
     output_of(Command::new("sh").args(["-ec", &unpack]).arg(&directory))?;
     Ok(directory)
 }

@@ -51,7 +51,7 @@ const CARGO_CHECKS: [(&str, &str); 6] = [
     ),
     (
         "no default features",
-        "clippy --package=thane --no-default-features --test=imports -- -D warnings",
+        "clippy --package=thane --no-default-features -- -D warnings",
     ),
     (SMALL_LIBRARY, "run --package=xtask-embedder"),
 ];

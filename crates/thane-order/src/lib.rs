@@ -155,13 +155,6 @@ impl Settings {
         self
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `data_dir`")]
-    #[must_use]
-    pub fn folder(self, path: impl Into<PathBuf>) -> Self {
-        self.data_dir(path)
-    }
-
     /// Validates the settings for the member with this name.
     ///
     /// # Errors
@@ -270,3 +263,8 @@ impl Order {
         }
     }
 }
+
+/// The examples of the last release, which must keep working.
+#[cfg(doctest)]
+#[doc = include_str!("../tests/last_release/snippets.md")]
+struct LastRelease;

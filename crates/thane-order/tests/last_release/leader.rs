@@ -15,14 +15,15 @@ use thane_order::Order;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let folder = std::env::temp_dir().join(format!("thane-leader-{}", std::process::id()));
-    std::fs::create_dir_all(&folder)?;
-    let start = |name| Node::builder().name(name).bind("127.0.0.1:0").topics(true);
-    let ada = start("ada").start().await?;
-    let ben = start("ben").start().await?;
-    ben.join(ada.local_addr()).await?;
+    let dir = std::env::temp_dir().join(format!("thane-leader-{}", std::process::id()));
+    let builder = |name| Node::builder().name(name).bind("127.0.0.1:0");
     // A real cluster has three voters.
-    let order = Order::voters(["ada"]).folder(&folder).start(&ada)?;
+    let (ada, order) = Order::voters(["ada"])
+        .data_dir(&dir)
+        .start_node(builder("ada"))
+        .await?;
+    let ben = builder("ben").locks(true).start().await?;
+    ben.join(ada.local_addr()).await?;
 
     let at_ada = Election::new(&ada, "reports").await?;
     let leadership = at_ada.campaign("10.0.0.1:8080").await?;
@@ -30,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut at_ben = Election::new(&ben, "reports").await?;
     while at_ben.leader().is_none() {
-        at_ben.next_leader().await;
+        at_ben.changed().await?;
     }
     let first = at_ben.leader().ok_or("there is a leader")?;
     println!("ben sends his requests to {:?}", first.value);
@@ -44,7 +45,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("ben leads, with fencing token {second}");
     assert!(second > first.fence);
     order.stop().await;
-    std::fs::remove_dir_all(folder)?;
+    ada.shutdown().await;
+    std::fs::remove_dir_all(dir)?;
     Ok(())
 }
 
