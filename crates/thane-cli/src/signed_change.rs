@@ -292,7 +292,7 @@ fn diagnoses(client: &mut Client) -> Vec<Result<Stats, RpcError>> {
         Some(ResponseBody::Diagnosis(stats)) => Ok(stats),
         _ => Err(RpcError::Unexpected),
     };
-    let request = Request::Diagnose;
+    let request = Request::from(Diagnose);
     let mut all = Vec::new();
     match client.ask_cells(&request, |_cell, remote| all.push(remote.and_then(decode))) {
         Ok(()) => all,

@@ -63,10 +63,6 @@ use crate::api::output::StreamId;
 use crate::cluster_log::{ClusterLog, VoterList};
 use crate::trust::record::Record;
 
-/// The former name of [`LayerContext`].
-#[deprecated(note = "renamed to `LayerContext`")]
-pub type Door<'a> = LayerContext<'a>;
-
 /// The layer numbers available to applications. Lower numbers are reserved for Thane.
 pub const APPLICATIONS: RangeInclusive<u8> = 32..=63;
 
@@ -105,28 +101,30 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// Handles an incoming message. `from` is the member that sent this copy, which is not
     /// necessarily the author, so a gossiped message must name its own author. Duplicates are
     /// passed in too, since their number shows how far a message has spread.
-    fn on_message(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
-        #[allow(deprecated, reason = "applications may still implement the old name")]
-        self.hear(cx, from, message)
+    fn on_message(
+        &mut self,
+        _cx: &mut LayerContext<'_>,
+        _from: SocketAddr,
+        _message: &[u8],
+    ) -> Heard {
+        Heard::Malformed
     }
 
     /// Whether the node should call [`Layer::piggyback`]. While this is true, the node gossips in
     /// every interval.
     fn wants_piggyback(&self) -> bool {
-        #[allow(deprecated, reason = "applications may still implement the old name")]
-        self.has_something_to_say()
+        false
     }
 
     /// Lets the layer add a message to an outgoing packet that has `room` bytes left. The recipient
     /// runs the same layer.
     fn piggyback(
         &mut self,
-        cx: &mut LayerContext<'_>,
-        to: &Member,
-        room: usize,
+        _cx: &mut LayerContext<'_>,
+        _to: &Member,
+        _room: usize,
     ) -> Option<Vec<u8>> {
-        #[allow(deprecated, reason = "applications may still implement the old name")]
-        self.say(cx, to, room)
+        None
     }
 
     /// Runs anti-entropy with a member that has the same layer. The initiating side is called with
@@ -149,19 +147,19 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
 
     /// Handles the result of [`LayerContext::keep`]. If the record was persisted, messages that
     /// depend on it can now be sent.
-    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
-        #[allow(deprecated, reason = "applications may still implement the old name")]
-        self.kept(cx, record, result);
+    fn on_persisted(
+        &mut self,
+        _cx: &mut LayerContext<'_>,
+        _record: u64,
+        _result: Result<(), String>,
+    ) {
     }
 
     /// Handles a member that joined, changed, left, failed or was reaped.
     fn member_changed(&mut self, _cx: &mut LayerContext<'_>, _event: &Event) {}
 
     /// Handles an event on a stream to or from another member. See [`LayerContext::open`].
-    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
-        #[allow(deprecated, reason = "applications may still implement the old name")]
-        self.talk(cx, stream, what);
-    }
+    fn on_stream(&mut self, _cx: &mut LayerContext<'_>, _stream: StreamId, _what: Talk<'_>) {}
 
     /// Called when a join has led to a member of another cell in the fleet.
     #[doc(hidden)]
@@ -223,57 +221,7 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// that stores such records.
     #[doc(hidden)]
     fn merge_operator_records(&mut self, _cx: &mut LayerContext<'_>, _records: &[Record]) {}
-
-    /// The former name of [`Layer::on_message`].
-    #[deprecated(note = "implement `on_message` instead")]
-    fn hear(&mut self, _cx: &mut LayerContext<'_>, _from: SocketAddr, _message: &[u8]) -> Heard {
-        Heard::Malformed
-    }
-
-    /// The former name of [`Layer::piggyback`].
-    #[deprecated(note = "implement `piggyback` instead")]
-    fn say(&mut self, _cx: &mut LayerContext<'_>, _to: &Member, _room: usize) -> Option<Vec<u8>> {
-        None
-    }
-
-    /// The former name of [`Layer::on_stream`].
-    #[deprecated(note = "implement `on_stream` instead")]
-    fn talk(&mut self, _cx: &mut LayerContext<'_>, _stream: StreamId, _what: Talk<'_>) {}
-
-    /// The former name of [`Layer::on_persisted`].
-    #[deprecated(note = "implement `on_persisted` instead")]
-    fn kept(&mut self, _cx: &mut LayerContext<'_>, _record: u64, _result: Result<(), String>) {}
-
-    /// The former name of [`Layer::wants_piggyback`].
-    #[deprecated(note = "implement `wants_piggyback` instead")]
-    fn has_something_to_say(&self) -> bool {
-        false
-    }
 }
-
-/// Implements deprecated methods by calling their replacements. An application that wraps a
-/// built-in layer may still call them.
-#[cfg(feature = "layers")]
-macro_rules! forward_deprecated {
-    (hear) => {
-        fn hear(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
-            self.on_message(cx, from, message)
-        }
-    };
-    (talk) => {
-        fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
-            self.on_stream(cx, stream, what);
-        }
-    };
-    (kept) => {
-        fn kept(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
-            self.on_persisted(cx, record, result);
-        }
-    };
-    ($($method:ident),+) => { $($crate::layer::forward_deprecated!($method);)+ };
-}
-#[cfg(feature = "layers")]
-pub(crate) use forward_deprecated;
 
 /// What tells one cluster's Raft log from another's.
 #[doc(hidden)]

@@ -168,17 +168,3 @@ pub use util::{
     sync,
     time::{milliseconds, nanoseconds, signed_nanoseconds},
 };
-
-/// The former name of [`Capabilities`].
-#[deprecated(note = "renamed to `Capabilities`")]
-pub type Abilities = Capabilities;
-
-/// The former name of [`Subsystem`].
-#[deprecated(note = "renamed to `Subsystem`")]
-pub type Layer = Subsystem;
-
-/// The former name of [`describe`].
-#[deprecated(note = "renamed to `describe`")]
-pub mod words {
-    pub use crate::describe::*;
-}

@@ -1,4 +1,4 @@
-//! Code that serves only earlier releases: their data, their agents, and programs written for them.
+//! Code that serves only earlier releases: their data and their agents.
 //!
 //! Each file is named after the last release that needs it.
 

@@ -33,23 +33,11 @@ pub struct Settings {
     /// The DNS servers for all other domains, in the order in which they are tried. Without any,
     /// other domains are refused.
     pub recursors: Vec<SocketAddr>,
-    #[doc(hidden)]
-    #[deprecated(note = "use `Settings::loading_timeout`")]
-    pub patience: Duration,
-}
-
-#[expect(deprecated, reason = "a field cannot have two names")]
-impl Settings {
-    /// Sets the maximum time that a query waits while the catalog is
+    /// Maximum time that a query waits while the catalog is
     /// [loading](thane::services::Catalog::freshness). It then gets SERVFAIL. The default is zero.
-    #[must_use]
-    pub const fn loading_timeout(mut self, timeout: Duration) -> Self {
-        self.patience = timeout;
-        self
-    }
+    pub loading_timeout: Duration,
 }
 
-#[expect(deprecated, reason = "a field cannot have two names")]
 impl Default for Settings {
     fn default() -> Self {
         Self {
@@ -59,7 +47,7 @@ impl Default for Settings {
             ttl: Duration::ZERO,
             only_passing: false,
             recursors: Vec::new(),
-            patience: Duration::ZERO,
+            loading_timeout: Duration::ZERO,
         }
     }
 }

@@ -240,10 +240,6 @@ pub struct IncomingCalls {
     gate: Option<Arc<StopGate>>,
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `IncomingCalls`")]
-pub type Questions = IncomingCalls;
-
 impl IncomingCalls {
     /// Waits for the next request. Returns `None` once the node has stopped or another handler has
     /// taken over the service. A stopping node responds to new requests with [`CallError::Busy`].
@@ -423,19 +419,6 @@ impl Node {
     ) -> Result<Bytes, CallError> {
         let line = out_of_band_line(service);
         self.call_on(line, member, service, request.into(), timeout)
-            .await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `call_out_of_band`")]
-    pub async fn call_apart(
-        &self,
-        member: &str,
-        service: u8,
-        request: impl Into<Bytes>,
-        timeout: Duration,
-    ) -> Result<Bytes, CallError> {
-        self.call_out_of_band(member, service, request, timeout)
             .await
     }
 

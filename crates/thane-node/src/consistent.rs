@@ -103,29 +103,18 @@ pub enum ConsistentError {
     /// anyway.
     #[error(transparent)]
     Undecided(#[from] CommandError),
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `OutcomeUnknown`")]
+    /// The request was committed, but this member's replica is too far behind to know the outcome.
     #[error(
         "the request was committed, but its result has not reached this member; read the key to \
          find out"
     )]
-    Unheard,
+    OutcomeUnknown,
     /// The lock did not become free before the timeout.
     #[error("the lock did not become free within {0:?}")]
     TimedOut(Duration),
 }
 
 impl ConsistentError {
-    /// The request was committed, but this member's replica is too far behind to know the outcome.
-    /// This constant also works as a pattern; to match a reference, write
-    /// `&ConsistentError::OutcomeUnknown`.
-    #[expect(
-        non_upper_case_globals,
-        deprecated,
-        reason = "a constant could not replace the old variant in every pattern"
-    )]
-    pub const OutcomeUnknown: Self = Self::Unheard;
-
     /// The reason for the first rejected step.
     pub fn refusal(&self) -> Option<Why> {
         match self {

@@ -692,10 +692,4 @@ impl Watch {
             },
         )
     }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `next_event`, which returns a `KvEvent`")]
-    pub async fn next(&mut self) -> Option<Update> {
-        std::future::poll_fn(|context| self.0.poll(context)).await
-    }
 }

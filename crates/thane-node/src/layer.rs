@@ -54,10 +54,6 @@ pub struct Notification {
     pub what: Bytes,
 }
 
-/// The former name of [`Notification`].
-#[deprecated(note = "renamed to `Notification`")]
-pub type Told = Notification;
-
 /// A record that a layer wants to persist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

@@ -154,14 +154,9 @@ pub use secure::fuzz_datagram;
 #[doc(hidden)]
 pub use stop_gate::{Requests, exempt_current_call, is_refusal_by_stop};
 #[doc(hidden)]
-#[allow(
-    deprecated,
-    reason = "code that uses the former names must still compile"
-)]
 pub use thane_core::{
-    CoalesceConfig, Comparison, DroppedPacket, ExchangeError, JoinFailure, Layer, Level,
-    MemberEventKind, Notice, Periods, StopReason, Subsystem, UnknownDetector, announced_tags,
-    shared_network,
+    CoalesceConfig, Comparison, DroppedPacket, ExchangeError, JoinFailure, Level, MemberEventKind,
+    Notice, Periods, StopReason, Subsystem, UnknownDetector, announced_tags, shared_network,
 };
 #[doc(hidden)]
 pub use thane_core::{milliseconds, nanoseconds, signed_nanoseconds, sync};
@@ -178,13 +173,6 @@ pub mod describe {
     #[doc(hidden)]
     pub use thane_core::describe::is_printable;
     pub use thane_core::describe::{Telling, span};
-}
-
-/// The former name of [`describe`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `describe`")]
-pub mod words {
-    pub use crate::describe::*;
 }
 
 /// Reading and replaying node recordings ([`Builder::record`]). Recordings use the core's types.

@@ -41,19 +41,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 #[doc(hidden)]
-#[deprecated(note = "renamed to Delivery")]
-pub use thane_core::topics::Delivery as Item;
-#[doc(hidden)]
-#[deprecated(note = "renamed to GapReason")]
-pub use thane_core::topics::GapReason as Why;
-#[doc(hidden)]
-#[deprecated(note = "renamed to SequencedBy")]
-pub use thane_core::topics::SequencedBy as Placed;
-#[doc(hidden)]
 pub use thane_core::topics::command::ORIGINAL_NAME;
-#[doc(hidden)]
-#[deprecated(note = "renamed to StartAt")]
-pub use thane_core::topics::command::StartAt as From;
 pub use thane_core::topics::command::{Cursor, Moved, OVERLAP, StartAt, Summary};
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
 pub use thane_core::topics::keys::{MemberKey, PublicKey, Trust};
@@ -350,12 +338,6 @@ impl Node {
         Ok(members)
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `key_distrusted_by`")]
-    pub async fn key_doubters(&self) -> Result<Vec<String>, CommandError> {
-        self.key_distrusted_by().await
-    }
-
     async fn ask_distrusting(
         &self,
         topic: Option<&str>,
@@ -634,12 +616,6 @@ impl Topic {
     /// See [`Node::create_topic`].
     pub async fn distrusted_by(&self) -> Result<(Vec<String>, bool), CommandError> {
         self.node.ask_distrusting(Some(&self.name)).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `distrusted_by`")]
-    pub async fn doubters(&self) -> Result<(Vec<String>, bool), CommandError> {
-        self.distrusted_by().await
     }
 
     /// Translates a cursor from any member into a cursor on this member. If the position is not

@@ -66,10 +66,6 @@ const UNFINISHED_MAX: u64 = 64 << 20;
 pub type Checkpoint =
     Arc<dyn Fn(&WriteTransaction, &[&[u8]]) -> Result<(), redb::Error> + Send + Sync>;
 
-/// The former name of `Checkpoint`.
-#[deprecated(note = "renamed to Checkpoint")]
-pub type TakeOver = Checkpoint;
-
 /// A database with a write-ahead log.
 ///
 /// # When the disk fails

@@ -1,4 +1,3 @@
-//! Code that serves only Serf, earlier releases, and programs written for those releases.
+//! Code that serves only Serf and earlier releases.
 
 pub mod legacy_errors;
-pub(crate) mod v0_1_2;

@@ -108,9 +108,6 @@ pub use typed_errors::{
     encode_typed_handshake, mark_filtered, mark_stale,
 };
 
-#[allow(deprecated, reason = "applications may still use them")]
-pub use crate::compat::v0_1_2::{Handler, Patience};
-
 /// The only version of this protocol.
 pub const VERSION: i32 = 1;
 

@@ -9,8 +9,8 @@ use crate::{
 use anyhow::{Result, bail, ensure};
 use std::{net::Ipv4Addr, time::Duration};
 use thane_wire::rpc::{
-    Command, Incoming, Message, OrderVoter, Publish, ReadTopic, Request, Response, ResponseBody,
-    ResponseDecoder, RpcCommand, TopicPart, VERSION,
+    Command, CreateTopic, Incoming, Message, OrderStatus, OrderVoter, Publish, ReadTopic, Request,
+    Response, ResponseBody, ResponseDecoder, RpcCommand, TopicPart, VERSION,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -122,7 +122,7 @@ impl Link {
             messages,
             key: Vec::new(),
         };
-        match self.ask(&Request::Publish(publish)).await?.body {
+        match self.ask(&Request::from(publish)).await?.body {
             Some(ResponseBody::Published(published)) => Ok(published.first),
             other => bail!("unexpected response to a publish: {other:?}"),
         }
@@ -154,7 +154,7 @@ impl Link {
             catches_up,
             ..ReadTopic::default()
         };
-        match self.ask(&Request::ReadTopic(read)).await?.body {
+        match self.ask(&Request::from(read)).await?.body {
             Some(ResponseBody::TopicPart(part)) => Ok(part),
             other => bail!("unexpected response to a read: {other:?}"),
         }
@@ -181,7 +181,7 @@ impl Link {
     }
 
     pub async fn voters(&mut self) -> Result<Vec<OrderVoter>> {
-        match self.ask(&Request::OrderStatus).await?.body {
+        match self.ask(&Request::from(OrderStatus)).await?.body {
             Some(ResponseBody::OrderVoters(voters)) => Ok(voters),
             other => bail!("unexpected response to a request for the voters' status: {other:?}"),
         }
@@ -210,10 +210,10 @@ pub async fn create(link: &mut Link, settings: &[(&str, &str)]) -> Result<()> {
     let settings = settings
         .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
         .collect();
-    link.ask(&Request::CreateTopic {
+    link.ask(&Request::from(CreateTopic {
         name: TOPIC.to_owned(),
         settings,
-    })
+    }))
     .await?;
     link.leader().await?;
     Ok(())

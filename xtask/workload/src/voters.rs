@@ -8,7 +8,7 @@ use crate::{
 };
 use anyhow::Result;
 use std::sync::atomic::{AtomicU64, Ordering};
-use thane_wire::rpc::{OrderVoter, Publish, Request};
+use thane_wire::rpc::{CreateTopic, OrderVoter, Publish, Request};
 use tokio::time::timeout;
 
 /// The number of voters at the start. They are the first agents.
@@ -46,17 +46,17 @@ pub async fn commit_in_every_group(agent: &Agent) -> Result<()> {
     static VALUE: AtomicU64 = AtomicU64::new(0);
 
     let mut link = agent.link().await?;
-    let create = Request::CreateTopic {
+    let create = Request::from(CreateTopic {
         name: BARRIER.to_owned(),
         settings: [("order".to_owned(), "total".to_owned())].into(),
-    };
+    });
     link.ask(&create).await?;
     let publish = Publish {
         topic: BARRIER.to_owned(),
         messages: vec![BARRIER.into()],
         key: Vec::new(),
     };
-    link.ask(&Request::Publish(publish)).await?;
+    link.ask(&Request::from(publish)).await?;
 
     let value = VALUE.fetch_add(1, Ordering::Relaxed);
     let mut client = Client::new(agent, Entrance::Rpc);

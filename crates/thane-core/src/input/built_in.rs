@@ -49,9 +49,6 @@ impl Node {
         layer: u8,
         command: &Bytes,
     ) -> Result<Bytes, CommandError> {
-        if let Some(result) = self.handle_former_command(now, layer, command) {
-            return result;
-        }
         match layer {
             kv::SHARED_NUMBER | kv::SYSTEM_NUMBER => self.ask_layer(now, layer, |target, cx| {
                 execute_bytes(target, cx, command, execute_any::<KvCommand, BackupCommand>)

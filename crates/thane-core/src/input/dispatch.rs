@@ -121,10 +121,6 @@ impl Node {
         if layer == ExtendedInput::LAYER {
             return self.handle_extended(now, command);
         }
-        #[cfg(feature = "layers")]
-        if let Some(result) = self.handle_former_command(now, layer, command) {
-            return result;
-        }
         self.ask_layer(now, layer, |target, cx| {
             target.command(cx, command).map_err(CommandError::Layer)
         })

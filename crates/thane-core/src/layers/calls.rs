@@ -26,8 +26,6 @@ pub use self::reconnect::Reconnect;
 use self::reconnect::{Attempts, InternalCommand};
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
-#[allow(deprecated, reason = "applications may still use it")]
-pub use crate::compat::v0_1_2::DEFER_TO_VOTERS;
 use crate::layer::{Layer, LayerContext, Refused, Talk};
 use crate::layers::command::{self, execute_any};
 use crate::trust::grant::Role;
@@ -155,10 +153,6 @@ struct VoterLine {
     /// The oldest unanswered call that shows the line's delay, and when it was sent.
     timed: Option<(u64, Time)>,
 }
-
-/// The former name of [`Notification`].
-#[deprecated(note = "renamed to `Notification`")]
-pub type Told = Notification;
 
 /// A message between members.
 #[derive(Debug, PartialEq, Eq)]
@@ -440,8 +434,6 @@ impl command::Command for Command {
 }
 
 impl Layer for Calls {
-    crate::layer::forward_deprecated!(talk);
-
     fn number(&self) -> u8 {
         NUMBER
     }

@@ -65,10 +65,6 @@ use crate::layers::kv::{self, Kv};
 pub(crate) use crate::membership::cell::is_name;
 pub use crate::membership::cell::{CELL_TAG, CELLS_MAX, Cell, CellError, GATEWAY_TAG};
 
-/// The former name of [`Notification`].
-#[deprecated(note = "renamed to `Notification`")]
-pub type Told = Notification;
-
 /// The layer's number on the wire.
 pub const NUMBER: u8 = crate::membership::cell::LAYER;
 /// Maximum size of a request body, and of a response to or from an older release: 1 MiB, plus space
@@ -214,8 +210,6 @@ fn jitter(cx: &mut LayerContext<'_>, span: Duration) -> Duration {
 }
 
 impl Layer for Cells {
-    crate::layer::forward_deprecated!(talk);
-
     fn number(&self) -> u8 {
         NUMBER
     }

@@ -75,7 +75,6 @@ pub use self::write::{Dot, Kind};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 pub use crate::compat::v0_1_1::SET_ASIDE_PREFIX;
-pub use crate::compat::v0_1_2::expect_join;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::layers::command::execute_any;
 use crate::layers::replication::{Custody, PeerState};
@@ -242,8 +241,6 @@ impl Kv {
 }
 
 impl Layer for Kv {
-    crate::layer::forward_deprecated!(hear, talk, kept);
-
     fn number(&self) -> u8 {
         self.replica.scope.parameters().layer
     }

@@ -258,8 +258,6 @@ impl Replica {
 }
 
 impl Layer for Services {
-    crate::layer::forward_deprecated!(hear, talk, kept);
-
     fn number(&self) -> u8 {
         NUMBER
     }

@@ -77,13 +77,7 @@ pub use self::freshness::View;
 use self::generations::Generations;
 use self::gossip::Rumored;
 use self::keys::{Claim, ClaimResult, KeyDirectory, OwnKey};
-#[deprecated(note = "renamed to Delivery")]
-pub use self::log::Delivery as Item;
-#[deprecated(note = "renamed to GapReason")]
-pub use self::log::GapReason as Why;
 use self::log::Log;
-#[deprecated(note = "renamed to SequencedBy")]
-pub use self::log::SequencedBy as Placed;
 pub use self::log::{Delivery, GapReason, SequencedBy};
 #[doc(hidden)]
 pub use self::log_id::{stored_voter_list, voter_list_key};
@@ -106,8 +100,6 @@ use crate::api::event::Event;
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::cluster_log::{ClusterLog, VoterList};
-#[allow(deprecated, reason = "applications may still use it")]
-pub use crate::compat::v0_1_2::TRACK_FRESHNESS;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::layers::command::execute_any;
 use crate::layers::replication::{AntiEntropySchedule, Custody, Judge, Rumors};
@@ -397,8 +389,6 @@ fn send_parts(cx: &mut LayerContext<'_>, to: &str, parts: &[Part]) {
 }
 
 impl Layer for Topics {
-    crate::layer::forward_deprecated!(hear, talk, kept);
-
     fn number(&self) -> u8 {
         NUMBER
     }

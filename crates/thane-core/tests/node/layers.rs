@@ -25,13 +25,17 @@ struct Puppet {
     whisper: Option<Vec<u8>>,
 }
 
-// Implements the deprecated method names on purpose, because they must keep working.
 impl Layer for Puppet {
     fn number(&self) -> u8 {
         NUMBER
     }
 
-    fn hear(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _from: SocketAddr,
+        message: &[u8],
+    ) -> Heard {
         if message == b"nonsense" {
             return Heard::Malformed;
         }
@@ -42,11 +46,16 @@ impl Layer for Puppet {
         Heard::News
     }
 
-    fn has_something_to_say(&self) -> bool {
+    fn wants_piggyback(&self) -> bool {
         self.whisper.is_some()
     }
 
-    fn say(&mut self, cx: &mut LayerContext<'_>, to: &Member, _room: usize) -> Option<Vec<u8>> {
+    fn piggyback(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        to: &Member,
+        _room: usize,
+    ) -> Option<Vec<u8>> {
         cx.tell(format!("whispered to {}", to.name).as_bytes());
         self.whisper.take()
     }
@@ -112,7 +121,7 @@ impl Layer for Puppet {
             .map_err(|refused| refused.to_string())
     }
 
-    fn kept(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
         cx.tell(format!("kept {record} {result:?}").as_bytes());
     }
 
@@ -122,7 +131,7 @@ impl Layer for Puppet {
         }
     }
 
-    fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
         let Talk::Said(said) = what else {
             return cx.tell(b"talk over");
         };

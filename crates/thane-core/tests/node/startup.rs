@@ -5,7 +5,7 @@ use std::time::Duration;
 use thane_core::recording::{Header, Recorder, Replay};
 use thane_core::{
     Answer, Capabilities, Config, ExtendedInput, Freshness, Input, Node, Seed, Startup,
-    StartupError, Time, calls, kv, operator, services, topics,
+    StartupError, Time, kv, operator, services, topics,
 };
 
 use crate::support::{Bench, addr_of, quiet};
@@ -94,30 +94,15 @@ fn an_input_of_a_later_release_is_rejected() {
 }
 
 #[test]
-#[expect(deprecated, reason = "older drivers send these commands")]
 fn a_driver_with_its_own_start_sequence_loads_only_if_it_expects_a_cluster() {
-    let mut node = node();
-    assert_eq!(freshness(&node), Freshness::Current);
-    node.command_layer(Time::ZERO, topics::NUMBER, topics::TRACK_FRESHNESS)
-        .unwrap();
-    node.command_layer(Time::ZERO, calls::NUMBER, calls::DEFER_TO_VOTERS)
-        .unwrap();
-    assert_eq!(freshness(&node), Freshness::Current);
+    assert_eq!(freshness(&node()), Freshness::Current);
 
-    for layer in [
-        topics::NUMBER,
-        kv::NUMBER,
-        kv::SYSTEM_NUMBER,
-        services::NUMBER,
-        operator::NUMBER,
-    ] {
-        let mut bench = Bench::new(config());
-        let command = kv::expect_join(JOIN_TIMEOUT);
-        bench
-            .node
-            .handle(bench.now, Input::Layer { layer, command });
-        assert_eq!(freshness(&bench.node), Freshness::Loading, "layer {layer}");
-        bench.run(2 * JOIN_TIMEOUT);
-        assert_eq!(freshness(&bench.node), Freshness::Loading, "layer {layer}");
-    }
+    let mut bench = Bench::new(config());
+    let timeout_ms = thane_core::milliseconds(JOIN_TIMEOUT);
+    bench
+        .node
+        .handle(bench.now, ExtendedInput::ExpectJoin { timeout_ms }.into());
+    assert_eq!(freshness(&bench.node), Freshness::Loading);
+    bench.run(2 * JOIN_TIMEOUT);
+    assert_eq!(freshness(&bench.node), Freshness::Loading);
 }

@@ -156,7 +156,7 @@ impl ServingSettings {
             ttl: self.dns_ttl,
             only_passing: self.dns_only_passing,
             recursors: self.recursors.clone(),
-            ..thane_dns::Settings::default().loading_timeout(DNS_LOADING_WAIT_MAX)
+            loading_timeout: DNS_LOADING_WAIT_MAX,
         }
     }
 

@@ -12,7 +12,7 @@ use thane_http::admission::Admission;
 use thane_wire::limits::RPC_BODY_BYTES_MAX;
 use thane_wire::rpc::{
     self, AskCells, CellAnswer, CellAnswers, Command, Forwarding, Request, RequestDecoder,
-    Response, ResponseBody, ThaneRequest, encode_typed_error,
+    Response, ResponseBody, encode_typed_error,
 };
 use tokio::time::timeout;
 
@@ -221,12 +221,12 @@ async fn execute(
     forwarding(&request)?;
     let topic = topic_of(&request).unwrap_or_default();
     caller.set_ticket(admission.ticket(class_of(&request.command()), topic));
-    let response = match ThaneRequest::try_from(request) {
-        Ok(request) => request.serve_any(0, &mut Dispatcher::new(caller)).await,
-        Err(Request::Query(query)) => whole_query(&mut caller, query).await,
+    let response = match request {
+        Request::Thane(request) => request.serve(0, &mut Dispatcher::new(caller)).await,
+        Request::Query(query) => whole_query(&mut caller, query).await,
         // Clients expect a body even when `stats` fails, so its error response cannot be only a
         // header.
-        Err(_stats) => Ok(response(Some(ResponseBody::Stats(
+        _stats => Ok(response(Some(ResponseBody::Stats(
             caller.call(ReadStats).await?,
         )))),
     };

@@ -291,14 +291,14 @@ impl Session {
             return Next::Close;
         }
         self.dispatcher.caller.set_ticket(ticket);
-        let responded = match ThaneRequest::try_from(request) {
-            Ok(ThaneRequest::Publish(write)) => {
+        let responded = match request {
+            Request::Thane(ThaneRequest::Publish(write)) => {
                 self.pipeline
                     .start(&mut self.dispatcher.caller, seq, write, intake)
                     .await;
                 Ok(())
             }
-            Ok(ThaneRequest::WriteConsistentKeys(write)) => {
+            Request::Thane(ThaneRequest::WriteConsistentKeys(write)) => {
                 self.pipeline
                     .start(&mut self.dispatcher.caller, seq, write, intake)
                     .await;
@@ -306,14 +306,14 @@ impl Session {
             }
             // Boxed, because this future is moved for every request, and theirs take several
             // kilobytes.
-            Ok(request) => {
+            Request::Thane(request) => {
                 measure(
                     command.name(),
                     Box::pin(self.thane_command(seq, request)).as_mut(),
                 )
                 .await
             }
-            Err(request) => Box::pin(self.serf_command(seq, request)).await,
+            request => Box::pin(self.serf_command(seq, request)).await,
         };
         self.dispatcher.caller.set_ticket(None);
         self.forces_leave |= responded.is_ok() && command.name() == ForceNextLeave::NAME;
@@ -335,7 +335,7 @@ impl Session {
             &mut self.dispatcher
         };
         dispatcher.caller.take_hidden();
-        let mut response = request.serve_any(seq, dispatcher).await?;
+        let mut response = request.serve(seq, dispatcher).await?;
         if let Some(age) = dispatcher
             .caller
             .stale_age()

@@ -25,7 +25,7 @@ const RESPONSE_BYTES: usize = 192;
 /// The topic that a request publishes to.
 pub(super) fn topic_of(request: &Request) -> Option<&str> {
     match request {
-        Request::Publish(publish) => Some(&publish.topic),
+        Request::Thane(ThaneRequest::Publish(publish)) => Some(&publish.topic),
         _ => None,
     }
 }
@@ -79,7 +79,7 @@ impl Pipeline {
     /// Whether this request may start before the writes in flight have finished.
     pub(super) fn admits(&self, request: &Request) -> bool {
         let topic = match request {
-            Request::Publish(publish) => Some(&publish.topic),
+            Request::Thane(ThaneRequest::Publish(publish)) => Some(&publish.topic),
             Request::Thane(ThaneRequest::WriteConsistentKeys(_)) => None,
             _ => return false,
         };

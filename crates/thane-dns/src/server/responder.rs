@@ -223,8 +223,7 @@ impl Responder {
 
     /// Waits for the views that a query needs, and returns whether they have loaded in time.
     async fn load(&self, query: &Query) -> bool {
-        #[expect(deprecated, reason = "a field cannot have two names")]
-        let (limit, begun) = (self.zone.settings.patience, Instant::now());
+        let (limit, begun) = (self.zone.settings.loading_timeout, Instant::now());
         if let Some(cells) = &self.cells
             && let Some(cell) = other_datacenter(&query.name, &self.zone)
         {

@@ -18,7 +18,10 @@ async fn newcomer(timeout: Duration) -> (Node, Server) {
         .bind("127.0.0.1:0")
         .services(true);
     let node = builder.expect_join(MINUTE).start().await.unwrap();
-    let settings = Settings::default().loading_timeout(timeout);
+    let settings = Settings {
+        loading_timeout: timeout,
+        ..Settings::default()
+    };
     let server = Server::start_on("127.0.0.1:0".parse().unwrap(), settings, &node)
         .await
         .unwrap();
@@ -61,32 +64,4 @@ async fn a_query_waits_for_the_copy() {
     node.join(seed.advertise_addr()).await.unwrap();
     let answer = Answer::read(&connection.receive().await.unwrap());
     assert_eq!(answer.answer, ["web.service.consul. 0 IN A 10.0.0.1"]);
-}
-
-#[test]
-#[expect(
-    deprecated,
-    reason = "applications that were written for earlier releases must still compile"
-)]
-fn the_loading_timeout_is_still_a_field() {
-    let Settings {
-        node,
-        domain,
-        datacenter,
-        ttl,
-        only_passing,
-        recursors,
-        patience: _,
-    } = Settings::default();
-    let patience = Duration::from_secs(1);
-    let settings = Settings {
-        node,
-        domain,
-        datacenter,
-        ttl,
-        only_passing,
-        recursors,
-        patience,
-    };
-    assert_eq!(settings, Settings::default().loading_timeout(patience));
 }

@@ -39,8 +39,6 @@ pub(super) struct Replicas {
     /// The last leader that the local voter knew.
     voters_leader: RwLock<Option<String>>,
     displaced: watch::Sender<Option<super::ConsistentStore>>,
-    /// See [`Node::provide_replica`].
-    provided: RwLock<Option<Replica>>,
 }
 
 pub(crate) fn register(registry: &mut Registry) {
@@ -52,7 +50,6 @@ pub(crate) fn register(registry: &mut Registry) {
         is_partial: AtomicBool::new(false),
         voters_leader: RwLock::default(),
         displaced: watch::Sender::default(),
-        provided: RwLock::default(),
     });
 }
 
@@ -70,23 +67,9 @@ impl Replicas {
     pub(super) fn is_partial(&self) -> bool {
         self.is_partial.load(Ordering::Relaxed)
     }
-
-    pub(super) fn provided(&self) -> Option<Replica> {
-        read_lock(&self.provided).clone()
-    }
 }
 
 impl Node {
-    /// Makes this node's applications read the given replica instead of the node's own. Pass `None`
-    /// to switch back.
-    #[deprecated(
-        note = "every node keeps its own replica, whose watchers survive a voter's restart"
-    )]
-    #[doc(hidden)]
-    pub fn provide_replica(&self, replica: Option<Replica>) {
-        *write_lock(&self.feature::<Replicas>().provided) = replica;
-    }
-
     /// Starts replicating the consistent keys, so that the first request does not have to wait for
     /// them to load.
     pub fn load_consistent_keys(&self) {
@@ -259,7 +242,7 @@ impl Node {
     pub(super) fn has_replica(&self) -> bool {
         let replicas = self.feature::<Replicas>();
         let is_complete = |view: &View| view.is_full() && view.covers(&[]);
-        replicas.view().is_some_and(is_complete) || replicas.provided().is_some()
+        replicas.view().is_some_and(is_complete)
     }
 
     /// Waits until this node has a full replica that is loaded, without starting one. Returns `None`

@@ -10,7 +10,6 @@ use thane_core::consistent::{
 };
 use thane_core::{CommandError, Freshness};
 
-use super::follow::Replicas;
 use super::partial::Hold;
 use super::versioned_deletes;
 use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope, Usage, handover};
@@ -160,10 +159,7 @@ impl ConsistentKv {
     }
 
     pub(super) fn replica(&self) -> Replica {
-        self.node
-            .feature::<Replicas>()
-            .provided()
-            .unwrap_or_else(|| self.node.view().replica().clone())
+        self.node.view().replica().clone()
     }
 
     /// Returns how current this member's replica is. It becomes stale after 5 s without contact

@@ -125,9 +125,6 @@ impl Node {
         self.ensure_may_lock()
             .map_err(|denied| self.layer_error(denied))?;
         let replicas = self.feature::<Replicas>();
-        if replicas.provided().is_some() {
-            return Ok(ConsistentKv::new(self, Hold::default()));
-        }
         if let Some((hold, true)) = replicas.view().map(|view| self.hold(view, parts, usage)) {
             return Ok(ConsistentKv::new(self, hold));
         }

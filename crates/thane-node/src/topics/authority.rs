@@ -273,21 +273,6 @@ impl Item {
     fn is_possible(&self) -> bool {
         (1..=BATCH_MESSAGES_MAX).contains(&self.payloads.len())
     }
-
-    /// Encodes the item.
-    #[deprecated(note = "encode a whole Question")]
-    pub fn write(&self, w: &mut Writer<'_>) {
-        Wire::write(self, w);
-    }
-
-    /// Decodes an item. Its messages are slices of `whole`.
-    ///
-    /// # Errors
-    /// If the bytes are not an item.
-    #[deprecated(note = "decode a whole Question")]
-    pub fn read(r: &mut Reader<'_>, whole: &Bytes) -> Result<Self, DecodeError> {
-        r.sharing(whole, |r| Wire::read(r, "item"))
-    }
 }
 
 impl Question {

@@ -13,7 +13,7 @@ use thane::task::boxed;
 use thane::topics::Sender;
 use thane::topics::authority::{Answer, WriteMark};
 use thane::topics::batching::Batching;
-use thane::topics::limits::{MESSAGE_BYTES_MAX, POST_MESSAGES_MAX};
+use thane::topics::limits::{BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
@@ -137,7 +137,7 @@ impl<M: Member> RaftGroup<M> {
 
     fn refuses(self: &Arc<Self>, proposal: &Proposal) -> Option<Answer> {
         let topics = proposal.items.iter().map(|it| it.topic).collect_set();
-        if proposal.messages() > POST_MESSAGES_MAX
+        if proposal.messages() > BATCH_MESSAGES_MAX
             || proposal.bytes() > MESSAGE_BYTES_MAX
             || topics.len() > PROPOSAL_TOPICS_MAX
         {
@@ -191,7 +191,7 @@ impl<M: Member> RaftGroup<M> {
             while let Some(another) = batching.next(&mut waiting, together.len(), None).await {
                 messages += another.messages();
                 bytes += another.bytes();
-                if messages > POST_MESSAGES_MAX || bytes > ENTRY_BYTES {
+                if messages > BATCH_MESSAGES_MAX || bytes > ENTRY_BYTES {
                     next = Some(another);
                     break;
                 }

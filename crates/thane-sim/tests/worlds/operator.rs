@@ -397,11 +397,11 @@ fn a_new_member_is_loading_until_it_has_every_record() {
     cluster.converge();
     let new = cluster.add(None);
     let host = cluster.members[new].host;
-    let expect_join = thane_core::kv::expect_join(Duration::from_secs(15));
+    let expect_join = thane_core::ExtendedInput::ExpectJoin { timeout_ms: 15_000 }.encode();
     cluster
         .world
         .command(host, |node, now| {
-            node.command_layer(now, NUMBER, &expect_join)
+            node.command_layer(now, thane_core::ExtendedInput::LAYER, &expect_join)
         })
         .unwrap()
         .unwrap();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use thane_core::{Config, Output, Replay, Status, Time, kv};
+use thane_core::{Config, Output, Replay, Status, Time};
 use thane_sim::{Crash, HostId, Observer, ProcessId, Quality, World};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -254,7 +254,11 @@ fn a_seed_that_is_about_to_join_does_not_count_as_another_cluster() {
         site.world.start(late);
         if announces_join {
             site.world.command(late, |node, now| {
-                node.command_layer(now, kv::NUMBER, &kv::expect_join(120 * SECOND))
+                let command = thane_core::ExtendedInput::ExpectJoin {
+                    timeout_ms: 120_000,
+                }
+                .encode();
+                node.command_layer(now, thane_core::ExtendedInput::LAYER, &command)
                     .unwrap()
             });
         }

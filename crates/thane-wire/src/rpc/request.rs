@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Command;
 use super::fields::read_i32;
-use super::kv::{KeyEdit, ReadKeys, WatchKeys};
 use super::thane::ThaneRequest;
-use super::topics::{Publish, ReadTopic};
 use crate::DecodeError;
 use crate::msgpack::{Reader, Writer, fields};
 use crate::wire::Wire;
@@ -170,67 +168,7 @@ pub enum Request {
         /// The member's name.
         node: String,
     },
-    /// Explain a member's current state.
-    Explain {
-        /// The member's name.
-        node: String,
-    },
-    /// Get the agent's counters and settings, beyond [`Request::Stats`].
-    Diagnose,
-    /// Define a topic on all members.
-    CreateTopic {
-        /// The topic's name.
-        name: String,
-        /// The topic's settings. Omitted settings have their defaults.
-        settings: BTreeMap<String, String>,
-    },
-    /// Delete a topic on all members.
-    DeleteTopic {
-        /// The topic's name.
-        name: String,
-    },
-    /// List all topics.
-    ListTopics,
-    /// Send messages to a topic.
-    Publish(Publish),
-    /// Read messages from a topic.
-    ReadTopic(ReadTopic),
-    /// List the keys with which members sign messages.
-    MemberKeys,
-    /// Trust a member's key.
-    TrustMemberKey {
-        /// The member's name.
-        member: String,
-        /// The key in base64, or empty for the newest key.
-        key: String,
-    },
-    /// Stop trusting a member's key.
-    DistrustMemberKey {
-        /// The member's name.
-        member: String,
-        /// The key in base64.
-        key: String,
-    },
-    /// Generate a new signing key for the agent's own member.
-    RenewMemberKey,
-    /// List the voters with their state.
-    OrderStatus,
-    /// Change the voters or their leader.
-    ChangeOrder {
-        /// `add`, `remove`, or `lead` to make the member the leader.
-        change: String,
-        /// The member.
-        member: String,
-    },
-    /// Read keys from the store.
-    ReadKeys(ReadKeys),
-    /// Change keys atomically.
-    WriteKeys(Vec<KeyEdit>),
-    /// Watch keys: get their current state, and then each change.
-    WatchKeys(WatchKeys),
-    /// Get the store's statistics.
-    KeysStatus,
-    /// Any other Thane-only command.
+    /// A Thane-only command.
     Thane(ThaneRequest),
     /// A command that this version does not know. Whether it has a body is unknown too.
     Unknown {
@@ -286,7 +224,7 @@ impl Request {
             Self::Stats => Command::Stats,
             Self::GetCoordinate { .. } => Command::GetCoordinate,
             Self::Unknown { command } => Command::Unknown(command.clone()),
-            thane => Command::from_name(thane.thane_name()),
+            Self::Thane(request) => Command::Thane(request.name()),
         }
     }
 
@@ -360,11 +298,7 @@ impl Request {
                     .opt_bytes(payload.as_deref());
             }
             Self::GetCoordinate { node } => _ = w.map(1).str("Node").str(node),
-            thane => {
-                if let Ok(request) = ThaneRequest::try_from(thane.clone()) {
-                    request.write(&mut w);
-                }
-            }
+            Self::Thane(request) => request.write(&mut w),
         }
     }
 
@@ -417,7 +351,7 @@ impl Request {
                 node: read_text(r, "Node")?,
             },
             thane => match ThaneRequest::decode(thane.name(), body)? {
-                Some(request) => request.into(),
+                Some(request) => Self::Thane(request),
                 None => Self::Unknown {
                     command: thane.name().to_owned(),
                 },

@@ -15,7 +15,6 @@ use super::consistent::{
     ReadConsistentKeys, RenewSession, RenewedSession, SessionEntry, TakeLock, WatchConsistentKeys,
     WriteConsistentKeys,
 };
-use super::error_text::UNSUPPORTED_COMMAND;
 use super::explain::{Diagnose, ExamineMember, Explain, Explanation, MemberFindings};
 use super::history::{History, ReadHistory};
 use super::identity::{IdentityList, ListIdentities, ListIdentityRecords};
@@ -48,7 +47,7 @@ use super::topics::{
 use super::{Command, Request, RequestHeader, ResponseHeader, Stats};
 use crate::msgpack::{Reader, Writer};
 use crate::wire::{Wire, write_only};
-use crate::{DecodeError, Error, ErrorCode};
+use crate::{DecodeError, Error};
 
 /// How long the agent may take to respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,10 +84,11 @@ impl Request {
                 ThaneRequest::ExportKeys(ExportKeys { space, .. })
                 | ThaneRequest::FindKeys(FindKeys { space, .. }),
             ) if space == "consistent" => Forwarding::NeedsLocks,
-            _ => ROWS
+            Self::Thane(request) => ROWS
                 .iter()
-                .find(|row| row.name == self.thane_name())
+                .find(|row| row.name == request.name())
                 .map_or(Forwarding::Never, |row| row.forwarding),
+            _ => Forwarding::Never,
         }
     }
 }
@@ -179,37 +179,8 @@ macro_rules! is_public {
 ///
 /// A row has the command's name, request type and response type. Each type is either a
 /// [`wire!`](crate::wire::wire) message or has an empty encoding. An agent must implement
-/// [`Service`] for every request, or it will not compile. The rows after `@later` stay out of the
-/// bounds of the public methods, where they would break existing implementations.
+/// [`Service`] for every request, or it will not compile.
 macro_rules! commands {
-    ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)? $(=> $forwarding:ident)? $(where $public:ident)?;)+ @later $($later:tt)+) => {
-        commands! { $($name $command -> $answer $(as $key)? $(, $timeout)? $(=> $forwarding)? $(where $public)?;)+ $($later)+ }
-
-        impl ThaneRequest {
-            /// Executes the command with `handler`, and returns the encoded response.
-            #[deprecated(note = "use `serve` instead")]
-            #[allow(deprecated, reason = "the trait is deprecated with this method")]
-            pub async fn answer_by<H: $(super::Handler<$command> +)+ Send>(self, seq: u64, handler: &mut H) -> Vec<u8> {
-                match self {
-                    $(Self::$command(request) => response::<$command>(seq, handler.answer(request).await),)+
-                    _ => response::<Diagnose>(seq, Err(UNSUPPORTED_COMMAND.to_owned())),
-                }
-            }
-
-            /// Executes the command with `service`, and returns the encoded response. A command
-            /// that the bounds do not list is unsupported, and clients fall back to an older one.
-            ///
-            /// # Errors
-            /// The service's error. Its encoding depends on the client's handshake, so it is left
-            /// to the caller.
-            pub async fn serve<S: $(Service<$command> +)+ Send>(self, seq: u64, service: &mut S) -> Result<Vec<u8>, Error> {
-                match self {
-                    $(Self::$command(request) => Ok(response::<$command>(seq, Ok(service.call(request).await?))),)+
-                    _ => Err(Error::coded(ErrorCode::UnsupportedCommand, UNSUPPORTED_COMMAND)),
-                }
-            }
-        }
-    };
     ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)? $(=> $forwarding:ident)? $(where $public:ident)?;)+) => {
         pub(super) const ROWS: &[Row] = &[$(Row {
             name: $name,
@@ -224,6 +195,12 @@ macro_rules! commands {
             const PATIENCE: TimeoutClass = [$(TimeoutClass::$timeout,)? TimeoutClass::Short][0];
             type Answer = $answer;
             const ANSWER_KEY: Option<&'static str> = [$(Some($key),)? None][0];
+        })+
+
+        $(impl From<$command> for Request {
+            fn from(request: $command) -> Self {
+                Self::Thane(ThaneRequest::$command(request))
+            }
         })+
 
         /// The request of a Thane-only command.
@@ -260,10 +237,12 @@ macro_rules! commands {
                 }
             }
 
-            /// Like [`Self::serve`], for every command. Each new command adds to its bounds, so
-            /// it is not part of the stable interface.
-            #[doc(hidden)]
-            pub async fn serve_any<S: $(Service<$command> +)+ Send>(self, seq: u64, service: &mut S) -> Result<Vec<u8>, Error> {
+            /// Executes the command with `service`, and returns the encoded response.
+            ///
+            /// # Errors
+            /// The service's error. Its encoding depends on the client's handshake, so it is left
+            /// to the caller.
+            pub async fn serve<S: $(Service<$command> +)+ Send>(self, seq: u64, service: &mut S) -> Result<Vec<u8>, Error> {
                 Ok(match self { $(Self::$command(request) => response::<$command>(seq, Ok(service.call(request).await?))),+ })
             }
         }
@@ -331,7 +310,6 @@ commands! {
     "examine-member"      ExamineMember     -> MemberFindings, Endless => Allowed;
     "check-key-change"    CheckKeyChange    -> (), Long;
     "token-clock"         ReadTokenClock    -> u64 as "Now";
-    @later
     "read-payloads"       ReadPayloads      -> Payloads, Long;
     "select-keys"         SelectKeys        -> KeyUpdates, Long;
     "history"             ReadHistory       -> History, Long;
@@ -381,16 +359,9 @@ mod tests {
         };
         let mut typed = Vec::new();
         delete.encode(7, &mut typed);
-        for request in [
-            Request::DeleteTopic {
-                name: "t".to_owned(),
-            },
-            Request::Thane(ThaneRequest::DeleteTopic(delete)),
-        ] {
-            let mut bytes = Vec::new();
-            request.encode(7, &mut bytes);
-            assert_eq!(bytes, typed, "{request:?}");
-        }
+        let mut bytes = Vec::new();
+        Request::from(delete).encode(7, &mut bytes);
+        assert_eq!(bytes, typed);
     }
 
     #[test]

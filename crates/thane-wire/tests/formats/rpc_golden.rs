@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use thane_wire::rpc::{
-    Answered, Command, EvidenceRecord, Explanation, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates,
-    KeyValue, MemberKey, Message, OrderVoter, Publish, Published, ReadKeys, ReadTopic, Request,
-    RequestHeader, ResponseBody, Topic, TopicPart, WatchKeys, Written,
+    Answered, ChangeOrder, Command, CreateTopic, DeleteTopic, DistrustMemberKey, EvidenceRecord,
+    Explain, Explanation, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, MemberKey, Message,
+    OrderVoter, Publish, Published, ReadKeys, ReadTopic, Request, RequestHeader, ResponseBody,
+    Topic, TopicPart, TrustMemberKey, WatchKeys, WriteKeys, Written,
 };
 
 /// The number of values generated for each kind.
@@ -211,18 +212,18 @@ impl Drawn {
 /// One request for each Thane-only command that has a body.
 fn requests(it: &mut Drawn) -> Vec<Request> {
     vec![
-        Request::Explain { node: it.text() },
-        Request::CreateTopic {
+        Request::from(Explain { node: it.text() }),
+        Request::from(CreateTopic {
             name: it.text(),
             settings: it.texts(),
-        },
-        Request::DeleteTopic { name: it.text() },
-        Request::Publish(Publish {
+        }),
+        Request::from(DeleteTopic { name: it.text() }),
+        Request::from(Publish {
             topic: it.text(),
             messages: it.list(Drawn::bytes),
             key: if it.flag() { it.bytes() } else { Vec::new() },
         }),
-        Request::ReadTopic(ReadTopic {
+        Request::from(ReadTopic {
             topic: it.text(),
             from: it.text(),
             count: it.number(),
@@ -230,26 +231,28 @@ fn requests(it: &mut Drawn) -> Vec<Request> {
             catches_up: it.flag(),
             ..ReadTopic::default()
         }),
-        Request::TrustMemberKey {
+        Request::from(TrustMemberKey {
             member: it.text(),
             key: it.text(),
-        },
-        Request::DistrustMemberKey {
+        }),
+        Request::from(DistrustMemberKey {
             member: it.text(),
             key: it.text(),
-        },
-        Request::ChangeOrder {
+        }),
+        Request::from(ChangeOrder {
             change: it.text(),
             member: it.text(),
-        },
-        Request::ReadKeys(ReadKeys {
+        }),
+        Request::from(ReadKeys {
             prefix: it.text(),
             is_whole: it.flag(),
             after: it.text(),
             count: it.number(),
         }),
-        Request::WriteKeys(it.list(Drawn::edit)),
-        Request::WatchKeys(WatchKeys {
+        Request::from(WriteKeys {
+            edits: it.list(Drawn::edit),
+        }),
+        Request::from(WatchKeys {
             prefix: it.text(),
             watch: it.number(),
             wait_ns: it.number(),

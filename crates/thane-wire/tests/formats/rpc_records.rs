@@ -6,9 +6,9 @@ use thane_wire::DecodeError;
 use thane_wire::coordinate::Coordinate;
 use thane_wire::limits::RPC_BODY_BYTES_MAX;
 use thane_wire::rpc::{
-    Answered, Command, EventName, EvidenceRecord, Explanation, Incoming, KeyReply,
-    LIST_ENTRIES_MAX, Member, MemberEvent, MemberList, Query, Record, Request, RequestDecoder,
-    Response, ResponseBody, ResponseDecoder, ValueDecoder, error_text,
+    Answered, Command, Diagnose, EventName, EvidenceRecord, Explain, Explanation, Incoming,
+    KeyReply, LIST_ENTRIES_MAX, Member, MemberEvent, MemberList, Query, Record, Request,
+    RequestDecoder, Response, ResponseBody, ResponseDecoder, ValueDecoder, error_text,
 };
 
 fn member(name: &str) -> Member {
@@ -144,8 +144,8 @@ fn every_request() -> Vec<Request> {
         },
         Request::Stats,
         Request::GetCoordinate { node: text() },
-        Request::Explain { node: text() },
-        Request::Diagnose,
+        Request::from(Explain { node: text() }),
+        Request::from(Diagnose),
         Request::Unknown {
             command: "later".to_owned(),
         },

@@ -5,7 +5,7 @@ use crate::{flood::incompressible, link::Link};
 use anyhow::{Result, bail};
 use std::{collections::BTreeSet, fmt};
 use thane_wire::rpc::{
-    ConsistentEdit, EditAction, KeyEdit, ReadConsistentKeys, ReadKeys, Request,
+    ConsistentEdit, CreateTopic, EditAction, KeyEdit, ReadConsistentKeys, ReadKeys, Request,
     WriteConsistentKeys, WriteKeys,
 };
 
@@ -51,10 +51,10 @@ impl fmt::Display for Kind {
 
 pub(super) async fn create_topics(link: &mut Link, prefix: &str) -> Result<()> {
     for (kind, order) in [(Kind::Message, "sender"), (Kind::OrderedMessage, "total")] {
-        let create = Request::CreateTopic {
+        let create = Request::from(CreateTopic {
             name: kind.topic(prefix),
             settings: [("order".to_owned(), order.to_owned())].into(),
-        };
+        });
         link.ask(&create).await?;
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::io::Read as _;
 
 use serde_json::json;
 use thane_test_support::wait_until;
-use thane_wire::rpc::Request;
+use thane_wire::rpc::{Diagnose, Request};
 
 use super::{AclAgent, Operator, ROOT, Response};
 
@@ -195,7 +195,8 @@ fn a_dashboard_sees_the_cluster_but_no_keys() {
     );
     agent.check("", "GET /ui/ -> 200\n GET thane/ui/events -> 403");
 
-    let diagnose = |token: &str| agent.rpc(token).ask(3, &Request::Diagnose {}, 2)[1].to_string();
+    let diagnose =
+        |token: &str| agent.rpc(token).ask(3, &Request::from(Diagnose), 2)[1].to_string();
     assert!(diagnose(ROOT).contains(gossip_key) && !diagnose(&token).contains(&gossip_key[..5]));
     assert!(
         agent

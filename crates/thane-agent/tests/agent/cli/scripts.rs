@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex};
 use crate::support::fake_agent::{Reply, agent, ask};
 use crate::support::{Answer, program, thane};
 use tempfile::tempdir;
-use thane_wire::rpc::{Message, Published, Request, ResponseBody, TopicPart, Written};
+use thane_wire::rpc::{
+    Message, Published, Request, ResponseBody, ThaneRequest, TopicPart, WriteKeys, Written,
+};
 
 /// The writes that an agent received, as `TOPIC or KEY: PAYLOAD or VALUE`.
 type Log = Arc<Mutex<Vec<String>>>;
@@ -23,7 +25,7 @@ fn taking(reply: impl Fn(&str) -> Option<Reply> + Send + Sync + 'static) -> (Str
     let taken = Arc::clone(&log);
     let address = agent("", move |seq, request| {
         let (given, body) = match request {
-            Request::Publish(publish) => {
+            Request::Thane(ThaneRequest::Publish(publish)) => {
                 let given = publish
                     .messages
                     .iter()
@@ -31,7 +33,7 @@ fn taking(reply: impl Fn(&str) -> Option<Reply> + Send + Sync + 'static) -> (Str
                     .collect();
                 (given, ResponseBody::Published(Published::default()))
             }
-            Request::WriteKeys(edits) => {
+            Request::Thane(ThaneRequest::WriteKeys(WriteKeys { edits })) => {
                 let given: Vec<(String, Vec<u8>)> = edits
                     .iter()
                     .map(|edit| (edit.key.clone(), edit.value.clone()))
@@ -311,7 +313,7 @@ fn a_cursor_file_serves_at_agents_of_both_versions() {
     let log = Log::default();
     let asked = Arc::clone(&log);
     let address = agent("", move |seq, request| {
-        let Request::ReadTopic(read) = request else {
+        let Request::Thane(ThaneRequest::ReadTopic(read)) = request else {
             return Reply::new(seq, "Unsupported command", None);
         };
         asked.lock().unwrap().push(read.from.clone());

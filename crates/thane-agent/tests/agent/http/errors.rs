@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use thane_wire::rpc::{Request, encode_typed_handshake};
+use thane_wire::rpc::{Explain, Request, encode_typed_handshake};
 
 use super::*;
 use crate::voters::Folders;
@@ -226,9 +226,9 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
 #[test]
 fn the_rpc_sends_kinds_only_to_clients_that_ask_for_them() {
     let agent = Agent::start(&["-node=alpha"]);
-    let explain = Request::Explain {
+    let explain = Request::from(Explain {
         node: "nobody".to_owned(),
-    };
+    });
     let message = r#"no member is named "nobody""#;
     assert_eq!(
         agent.client().ask(2, &explain, 1),

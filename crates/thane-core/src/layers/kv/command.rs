@@ -94,10 +94,6 @@ pub enum KvAnswer {
     Status(Status),
 }
 
-/// Deprecated alias of `KvAnswer`.
-#[deprecated(note = "renamed to KvAnswer")]
-pub type Answer = KvAnswer;
-
 /// The state of one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]

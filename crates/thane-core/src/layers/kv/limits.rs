@@ -1,7 +1,5 @@
 //! Limits of the store, for a member and for the network.
 
-use std::time::Duration;
-
 /// Maximum number of keys that members may write. Up to twice as many are accepted from other
 /// replicas.
 pub const KEYS_MAX: usize = 1 << 20;
@@ -32,12 +30,6 @@ pub const WRITERS_MAX: usize = 1 << 21;
 /// Maximum number of ranges from one comparison that do not fit in the entries of the version
 /// vector. A replica keeps up to twice as many.
 pub const OVERFLOW_MAX: usize = 2 * KEYS_MAX;
-/// How long Thane 0.1.1 keeps a writer that has no live writes.
-#[deprecated(note = "the store never forgets a writer")]
-pub const RETENTION: Duration = Duration::from_hours(14 * 24);
-/// Maximum number of periods of uninterrupted operation that Thane 0.1.1 tracks.
-#[deprecated(note = "the store never forgets a writer")]
-pub const BRANCHES_MAX: usize = 32;
 /// Maximum number of open watches on one member.
 pub const WATCHES_MAX: usize = 4096;
 /// Maximum number of changed keys queued for one watch. Beyond this limit, the watch restarts from

@@ -15,13 +15,6 @@ use super::settings::Words;
 use super::version_vector::PortableCursor;
 pub use crate::layers::replication::OnDisk;
 
-#[deprecated(note = "renamed to StartAt")]
-pub use self::StartAt as From;
-#[deprecated(note = "renamed to TopicAnswer")]
-pub use self::TopicAnswer as Answer;
-#[deprecated(note = "renamed to TopicCommand")]
-pub use self::TopicCommand as Command;
-
 /// The setting that holds an archived topic's original name.
 #[doc(hidden)]
 pub const ORIGINAL_NAME: &str = "was";

@@ -95,12 +95,3 @@ pub const TURN_CLAIMS_MAX: usize = 128;
 /// Maximum number of endorsements of keys in one anti-entropy message. They must fit next to the
 /// largest batch.
 pub const TURN_ENDORSEMENTS_MAX: usize = 64;
-
-#[deprecated(note = "renamed to BATCH_MESSAGES_MAX")]
-pub use self::BATCH_MESSAGES_MAX as POST_MESSAGES_MAX;
-#[deprecated(note = "renamed to CAUSAL_DEPS_MAX")]
-pub use self::CAUSAL_DEPS_MAX as AFTER_MAX;
-#[deprecated(note = "renamed to UNRESOLVED_MAX")]
-pub use self::UNRESOLVED_MAX as STRANGERS_MAX;
-#[deprecated(note = "renamed to UNRESOLVED_TIME")]
-pub use self::UNRESOLVED_TIME as STRANGERS_TIME;

@@ -31,29 +31,25 @@ pub struct Options {
     pub origin: Origin,
     /// Maximum number of instances.
     pub limit: Option<usize>,
-    #[doc(hidden)]
-    #[deprecated(note = "use `Options::failover_timeout`")]
-    pub patience: Duration,
+    failover_timeout: Duration,
 }
 
-#[expect(deprecated, reason = "a field cannot have two names")]
 impl Options {
     /// Sets the maximum time for the failover. The default is 10 s.
     #[must_use]
     pub const fn failover_timeout(mut self, timeout: Duration) -> Self {
-        self.patience = timeout;
+        self.failover_timeout = timeout;
         self
     }
 }
 
-#[expect(deprecated, reason = "a field cannot have two names")]
 impl Default for Options {
     fn default() -> Self {
         Self {
             near: String::new(),
             origin: Origin::Local,
             limit: None,
-            patience: Duration::from_secs(10),
+            failover_timeout: Duration::from_secs(10),
         }
     }
 }
@@ -167,8 +163,7 @@ impl PreparedQueries {
         let (matches, last_resort) =
             select(&*services.catalog().read_loaded()?, query, &is_visible);
         let mut outcome = if matches.is_empty() {
-            #[expect(deprecated, reason = "a field cannot have two names")]
-            let timeout = options.patience;
+            let timeout = options.failover_timeout;
             let has_last_resort = last_resort
                 .as_ref()
                 .is_ok_and(|matches| !matches.is_empty());

@@ -37,9 +37,9 @@ fn newcomer(world: &mut World, name: &str) -> HostId {
 }
 
 fn expect_join(world: &mut World, host: HostId) {
-    let command = thane_core::kv::expect_join(Duration::from_secs(15));
+    let command = thane_core::ExtendedInput::ExpectJoin { timeout_ms: 15_000 }.encode();
     world.command(host, |node, now| {
-        node.command_layer(now, thane_core::kv::NUMBER, &command)
+        node.command_layer(now, thane_core::ExtendedInput::LAYER, &command)
             .unwrap()
     });
 }

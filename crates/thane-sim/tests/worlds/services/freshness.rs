@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use thane_core::services::NUMBER;
 use thane_core::{Config, Freshness, Replay};
 use thane_sim::{HostId, Quality, World};
 
@@ -47,9 +46,10 @@ fn newcomer(world: &mut World, name: &str) -> HostId {
         ..config
     });
     world.start(host);
-    let command = thane_core::kv::expect_join(Duration::from_secs(15));
+    let command = thane_core::ExtendedInput::ExpectJoin { timeout_ms: 15_000 }.encode();
     world.command(host, |node, now| {
-        node.command_layer(now, NUMBER, &command).unwrap()
+        node.command_layer(now, thane_core::ExtendedInput::LAYER, &command)
+            .unwrap()
     });
     register(world, host, 1, 10);
     host

@@ -11,7 +11,9 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use thane_wire::rpc::{KeyEdit, KeyUpdate, KeyUpdates, Request, Response, ResponseBody, WatchKeys};
+use thane_wire::rpc::{
+    KeyEdit, KeyUpdate, KeyUpdates, Request, Response, ResponseBody, WatchKeys, WriteKeys,
+};
 
 const HALF: What = What {
     part: Part::Kv,
@@ -61,7 +63,7 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
             ..KeyEdit::default()
         };
         let since: Instant = Instant::now();
-        writer.ask(&Request::WriteKeys(vec![edit]))?;
+        writer.ask(&Request::from(WriteKeys { edits: vec![edit] }))?;
         let mut after: Vec<Duration> = Vec::new();
         for _ in 0..agents {
             let at: Instant = told
@@ -82,7 +84,7 @@ fn watch(mut link: Link, teller: &Sender<Instant>) -> Result<()> {
     let mut watch: u64 = 0;
     loop {
         let wait_ns: u64 = WAIT.as_nanos() as u64;
-        let asked: Request = Request::WatchKeys(WatchKeys {
+        let asked: Request = Request::from(WatchKeys {
             prefix: "bench/".to_owned(),
             watch,
             wait_ns,

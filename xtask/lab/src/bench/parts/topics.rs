@@ -12,7 +12,10 @@ use std::{
     iter, thread,
     time::{Duration, Instant},
 };
-use thane_wire::rpc::{Message, Publish, ReadTopic, Request, Response, ResponseBody, TopicPart};
+use thane_wire::rpc::{
+    CreateTopic, DeleteTopic, Message, Publish, ReadTopic, Request, Response, ResponseBody,
+    TopicPart,
+};
 
 const HALF: What = What {
     part: Part::Topics,
@@ -96,10 +99,10 @@ fn send(
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value))
         .collect();
-    sender.ask(&Request::CreateTopic {
+    sender.ask(&Request::from(CreateTopic {
         name: topic.to_owned(),
         settings,
-    })?;
+    }))?;
     let mut readers = Vec::new();
     for agent in 0..cluster.herd.len() {
         let mut link = Link::to(&cluster.herd, agent)?;
@@ -111,7 +114,7 @@ fn send(
     let since: Instant = Instant::now();
     for _ in 0..count.div_ceil(together) {
         let messages: Vec<Vec<u8>> = iter::repeat_n(vec![b'x'; BYTES], together).collect();
-        sender.ask(&Request::Publish(Publish {
+        sender.ask(&Request::from(Publish {
             topic: topic.to_owned(),
             messages,
             ..Publish::default()
@@ -125,9 +128,9 @@ fn send(
         after.push(last?.duration_since(since));
     }
     after.sort_unstable();
-    sender.ask(&Request::DeleteTopic {
+    sender.ask(&Request::from(DeleteTopic {
         name: topic.to_owned(),
-    })?;
+    }))?;
     Ok(after)
 }
 
@@ -138,7 +141,7 @@ fn read(link: &mut Link, topic: &str, count: usize) -> Result<Instant> {
     let begun: Instant = Instant::now();
     while left > 0 {
         let wait_ns: u64 = WAIT.as_nanos() as u64;
-        let request: Request = Request::ReadTopic(ReadTopic {
+        let request: Request = Request::from(ReadTopic {
             topic: topic.to_owned(),
             from: from.clone(),
             wait_ns,

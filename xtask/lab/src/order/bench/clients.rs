@@ -130,7 +130,7 @@ impl Client for RpcClient {
                     messages,
                     key: Vec::new(),
                 };
-                self.pipe.ask(&Request::Publish(publish)).await.map(drop)
+                self.pipe.ask(&Request::from(publish)).await.map(drop)
             }
             Work::Put | Work::HttpPut => {
                 self.write("put", self.id.key(number), value(number).into())
@@ -159,7 +159,7 @@ impl Client for BatchClient {
             messages: vec![vec![b'm'; 1000]; 100],
             key: Vec::new(),
         };
-        self.0.ask(&Request::Publish(publish)).await.map(drop)
+        self.0.ask(&Request::from(publish)).await.map(drop)
     }
 }
 
