@@ -18,8 +18,11 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("thane", &["thane-core", "thane-node", "thane-wire"]),
     ("thane-storage", &["thane", "thane-wire"]),
     // `thane-wire` provides the shared msgpack encoding. The tests need members that persist their
-    // topics.
-    ("thane-order", &["thane", "thane-storage", "thane-wire"]),
+    // topics, and the last release's examples need `thane-node`.
+    (
+        "thane-order",
+        &["thane", "thane-node", "thane-storage", "thane-wire"],
+    ),
     ("thane-services", &["thane", "thane-config", "thane-wire"]),
     ("thane-dns", &["thane"]),
     ("thane-http", &["thane", "thane-config", "thane-services"]),
