@@ -26,7 +26,7 @@ func thane(name string, request func(key int) string) system {
 	return system{name, ":8500",
 		`"$THANE" agent -node=m$N -data-dir="$DATA" -bind=$IP -rpc-addr=$IP:7373 -http-addr=$IP:8500 \
 		-kv=consistent -voters=m1,m2,m3 -retry-join=127.0.0.1 -retry-interval=1s`,
-		`"$THANE" order status | grep "m$N  *leads" && "$THANE" topics create load`,
+		`"$THANE" voters status | grep "m$N  *leader" && "$THANE" topics create load`,
 		`"$THANE" lock -lease=5s job sh -c 'echo; exec sleep 999'`,
 		func(connection net.Conn) writer {
 			reader := bufio.NewReader(connection)

@@ -19,10 +19,6 @@ type Client struct {
 	Store Keys
 	// Consistent holds the strongly consistent keys, which require voters.
 	Consistent Keys
-	// KV is the store, and warns once if Keys is not.
-	//
-	// Deprecated: Use Keys or Store.
-	KV Keys
 	// Services registers and finds services.
 	Services Services
 
@@ -51,7 +47,6 @@ func New(config Config) (*Client, error) {
 	c.Keys = Keys{c, agentSpace}
 	c.Store = Keys{c, storeSpace}
 	c.Consistent = Keys{c, consistentSpace}
-	c.KV = Keys{c, deprecatedSpace}
 	c.Services = Services{c, new(atomic.Bool)}
 	return c, nil
 }

@@ -177,31 +177,6 @@ func TestKeysAreTheOnesThatTheCommandUses(t *testing.T) {
 	}
 }
 
-func TestKeysAreInferredIfTheAgentDoesNotReportThem(t *testing.T) {
-	settle()
-	for _, agent := range []*agent{dev, a} {
-		proxy := httputil.NewSingleHostReverseProxy(must(url.Parse(agent.url())))
-		proxy.Transport = &http.Transport{TLSClientConfig: agent.config("").TLS}
-		routes := http.NewServeMux()
-		routes.Handle("/", proxy)
-		routes.Handle("/v1/thane/key-spaces", http.NotFoundHandler())
-		older := httptest.NewServer(routes)
-		defer older.Close()
-		agent.put("inferred", "1")
-		equal(t, len(list(must(thane.New(thane.Config{Address: older.URL, Token: agent.token})).Keys, "inferred")), 1)
-	}
-}
-
-func TestKVIsTheStoreAndWarnsOnceIfTheAgentUsesTheConsistentKeys(t *testing.T) {
-	settle()
-	for agent, count := range map[*agent]int{dev: 1, a: 1} {
-		client, warnings := agent.logged()
-		put(client.KV, "deprecated", "1")
-		equal(t, list(client.KV, "deprecated"), []thane.Entry{must(client.Store.Get(ctx, "deprecated"))})
-		equal(t, len(warnings), count)
-	}
-}
-
 func TestATransactionAppliesAllEditsOrNone(t *testing.T) {
 	settle()
 	for _, agent := range []*agent{dev, a} {

@@ -217,7 +217,7 @@ func settle() (leader *agent) {
 			MayFail int `json:"may_fail"`
 			Voters  []struct{ Member, State string }
 		}
-		output, err := a.run("order", "-format=json")
+		output, err := a.run("voters", "-format=json")
 		if err != nil {
 			return false
 		}

@@ -37,9 +37,6 @@ var classes = map[string]error{
 	"unreachable": ErrUnavailable,
 }
 
-// tooOld is how 0.1.2 rejects the features that have no safe fallback.
-var tooOld = []string{"Unknown parameter 'age'", `unknown action "check"`, `the action "check-lock" does not take "session"`}
-
 // Error is a failed request. It had no effect, unless the error matches [ErrInDoubt].
 type Error struct {
 	// Kind and Code are the stable names in docs/reference/errors.md. Code is empty if the error has none.
@@ -48,7 +45,6 @@ type Error struct {
 
 	class  error
 	cause  error
-	status int
 	// age is the age of the replica that lacks a key.
 	age time.Duration
 }
@@ -105,14 +101,7 @@ func responseError(r request, response *http.Response) *Error {
 		Kind:    firstSet(response.Header.Get("X-Thane-Error"), kindOfStatus(r, response.StatusCode)),
 		Code:    response.Header.Get("X-Thane-Error-Code"),
 		Message: firstSet(strings.TrimSpace(string(text)), response.Status),
-		status:  response.StatusCode,
 		age:     ageOf(response.Header),
-	}
-	for _, prefix := range tooOld {
-		if strings.HasPrefix(err.Message, prefix) {
-			err.Kind = "disabled"
-			err.Message = "the agent is too old for this request; upgrade it: " + err.Message
-		}
 	}
 	return classify(r.method, err)
 }

@@ -78,16 +78,10 @@ func (k Keys) Delete(ctx context.Context, key string, options ...WriteOption) er
 	return err
 }
 
-// Remove is like [Keys.Delete], but reports whether this call deleted the key. If the agent is too old to report that, the
-// key is deleted, and the error matches [ErrInDoubt].
+// Remove is like [Keys.Delete], but reports whether this call deleted the key.
 func (k Keys) Remove(ctx context.Context, key string, options ...WriteOption) (bool, error) {
 	header, err := k.write(ctx, http.MethodDelete, key, nil, options)
-	deleted := header.Get("X-Thane-Deleted")
-	if err == nil && deleted == "" {
-		message := "the key is gone, but the agent is too old to report whether it existed; upgrade it"
-		err = &Error{Kind: "in-doubt", Message: message, class: ErrInDoubt}
-	}
-	return deleted == "true", err
+	return header.Get("X-Thane-Deleted") == "true", err
 }
 
 // Count adds to a counter, and returns its total on this agent. Only the store has counters.

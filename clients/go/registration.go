@@ -57,8 +57,6 @@ type Registration struct {
 
 	// Until stopped is closed, only the heartbeats use the following fields.
 	owner string
-	// isUnowned is set if an agent without owners, such as 0.1.2, may have registered the instance.
-	isUnowned bool
 	streamDue time.Time
 	// streamEnded is nil while there is no stream.
 	streamEnded <-chan struct{}
@@ -153,7 +151,7 @@ func (r *Registration) Deregister(ctx context.Context) error {
 
 func (r *Registration) start(ctx context.Context) error {
 	for {
-		err := r.beat(ctx, silenceMax, r.registerUnowned)
+		err := r.beat(ctx, silenceMax)
 		if err == nil {
 			return nil
 		}
@@ -186,7 +184,7 @@ func (r *Registration) keepAlive(ctx, wanted context.Context) {
 			r.streamEnded = nil
 		case <-time.After(delay):
 		}
-		if err = r.beat(ctx, r.ttl, r.beatUnowned); wanted.Err() != nil {
+		if err = r.beat(ctx, r.ttl); wanted.Err() != nil {
 			return
 		}
 		r.mu.Lock()
@@ -195,8 +193,8 @@ func (r *Registration) keepAlive(ctx, wanted context.Context) {
 	}
 }
 
-// beat registers the instance or renews it, and opens a stream if there is none. The fallback is for agents without owners.
-func (r *Registration) beat(ctx context.Context, timeout time.Duration, fallback func(context.Context) error) error {
+// beat registers the instance or renews it, and opens a stream if there is none.
+func (r *Registration) beat(ctx context.Context, timeout time.Duration) error {
 	beat := request{method: http.MethodPut, path: "registrations", body: r.definition, timeout: timeout}
 	if r.owner != "" {
 		beat.query = url.Values{"owner": {r.owner}}
@@ -207,12 +205,7 @@ func (r *Registration) beat(ctx context.Context, timeout time.Duration, fallback
 	}
 
 	var granted struct{ Owner string }
-	var failure *Error
-	err := r.client.call(ctx, beat, &granted)
-	if errors.As(err, &failure) && failure.status == http.StatusNotFound {
-		err = fallback(ctx)
-	}
-	if err != nil {
+	if err := r.client.call(ctx, beat, &granted); err != nil {
 		return err
 	}
 	r.owner = granted.Owner
@@ -256,39 +249,10 @@ func (r *Registration) openStream(ctx context.Context, beat request) bool {
 	return false
 }
 
-func (r *Registration) registerUnowned(ctx context.Context) error {
-	err := r.client.call(ctx, request{
-		method:  http.MethodPut,
-		path:    "/v1/agent/service/register",
-		query:   url.Values{"replace-existing-checks": {"true"}},
-		body:    r.definition,
-		timeout: silenceMax,
-	}, nil)
-	// Unless a request may have taken effect, the ID may belong to another process.
-	r.isUnowned = r.isUnowned || err == nil || errors.Is(err, ErrInDoubt)
-	return err
-}
-
-func (r *Registration) beatUnowned(ctx context.Context) error {
-	r.isUnowned = true
-	path := "/v1/agent/check/pass/service:" + url.PathEscape(r.ID)
-	err := r.client.call(ctx, request{method: http.MethodPut, path: path, timeout: r.ttl}, nil)
-	if errors.Is(err, ErrNotFound) {
-		r.client.logf("thane: the agent has lost the service %q; registering it again", r.ID)
-		return r.registerUnowned(ctx)
-	}
-	return err
-}
-
 func (r *Registration) remove(ctx context.Context) error {
-	var removal request
-	switch id := url.PathEscape(r.ID); {
-	case r.owner != "":
-		removal = request{method: http.MethodDelete, path: "registrations/" + id, query: url.Values{"owner": {r.owner}}}
-	case r.isUnowned:
-		removal = request{method: http.MethodPut, path: "/v1/agent/service/deregister/" + id}
-	default:
+	if r.owner == "" {
 		return nil
 	}
+	removal := request{method: http.MethodDelete, path: "registrations/" + url.PathEscape(r.ID), query: url.Values{"owner": {r.owner}}}
 	return r.client.cleanUp(ctx, fmt.Sprintf("the deregistration of %q", r.ID), removal, r.ttl)
 }

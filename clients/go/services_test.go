@@ -139,16 +139,13 @@ func TestAnInstanceOutlastsItsProxy(t *testing.T) {
 	equal(t, len(lookup(dev, "proxied")), 1)
 }
 
-func TestARegistrationWorksWithoutStreamsAndWithoutOwners(t *testing.T) {
-	_, full := refusing(t, http.StatusServiceUnavailable, func(r *http.Request) bool { return r.Header.Get("Accept") == "text/event-stream" })
-	_, older := refusing(t, http.StatusNotFound, func(r *http.Request) bool { return strings.Contains(r.URL.Path, "registrations") })
-	for _, client := range []*thane.Client{full, older} {
+func TestARegistrationWorksWithoutStreams(t *testing.T) {
+	_, client := refusing(t, http.StatusServiceUnavailable, func(r *http.Request) bool { return r.Header.Get("Accept") == "text/event-stream" })
 		registration := must(client.Services.Register(ctx, thane.Service{Name: "plain", TTL: time.Second}))
 		must(dev.run("services", "deregister", registration.ID))
 		waitFor("a heartbeat", func() bool { return len(lookup(dev, "plain")) == 1 })
 		check(registration.Deregister(ctx))
 		equal(t, len(lookup(dev, "plain")), 0)
-	}
 }
 
 func TestAnInstanceMustPassItsProbes(t *testing.T) {

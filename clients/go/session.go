@@ -15,7 +15,6 @@ const tick = 250 * time.Millisecond
 
 var (
 	errExpired  = errors.New("the lease could not be renewed in time")
-	errReplaced = errors.New("another session holds it")
 	errReleased = errors.New("it was released")
 )
 
@@ -136,24 +135,12 @@ func (s *session) pause(since instant, delay time.Duration) bool {
 }
 
 func (s *session) renew() error {
-	timeout := s.lease / 3
-	renewal := request{method: http.MethodPut, path: "sessions/" + s.id, timeout: timeout}
+	renewal := request{method: http.MethodPut, path: "sessions/" + s.id, timeout: s.lease / 3}
 	// A session can still be renewed after an operator has deleted the key of its lock, so name the lock.
-	fence := s.heldFence()
-	if fence != 0 {
+	if s.heldFence() != 0 {
 		renewal.query = url.Values{"lock": {s.lock}}
 	}
-	header, err := s.client.exchange(s.ctx, renewal, nil)
-	if err != nil || fence == 0 || header.Get("X-Thane-Locks-Checked") != "" {
-		return err
-	}
-	// An older agent may have checked the lock in a replica that is behind.
-	var current lockDocument
-	err = s.client.call(s.ctx, request{method: http.MethodGet, path: lockPath(s.lock), timeout: timeout}, &current)
-	if err == nil && (current.Session != s.id || current.Fence != fence) {
-		return errReplaced
-	}
-	return err
+	return s.client.call(s.ctx, renewal, nil)
 }
 
 // close ends the session, which releases its lock. If that fails, the lock is released when the lease expires.

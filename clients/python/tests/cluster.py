@@ -213,7 +213,7 @@ class Cluster:
         leaders: list[str] = []
 
         def is_redundant() -> bool:
-            status = json.loads(self.agents[0].run("order", "-format=json"))
+            status = json.loads(self.agents[0].run("voters", "-format=json"))
             leaders[:] = [voter["member"] for voter in status["voters"] if voter["state"] == "leads"]
             return bool(leaders and status["may_fail"])
 

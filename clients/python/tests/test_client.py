@@ -1,7 +1,6 @@
 """Tests against real agents. THANE_PROGRAM is the path of the agent binary."""
 
 import itertools
-import logging
 import re
 import shutil
 import socket
@@ -57,7 +56,7 @@ from thane import (
     ThaneError,
     UnavailableError,
 )
-from thane._transport import Query, Transport
+from thane._transport import Transport
 
 READ_NODES = 'node_prefix "" { policy = "read" }\n'
 
@@ -337,17 +336,12 @@ class Services(ClusterTest):
             is_beating.wait(PATIENCE)
         self.assertEqual(methods[-2:], ["PUT", "DELETE"])
 
-    def test_a_registration_works_without_streams_and_without_owners(self) -> None:
-        request = Transport._request
-
-        def older(transport: Transport, method: str, path: str, *rest: Any) -> object:
-            return request(transport, method, path.replace("registrations", "unknown-route"), *rest)
-
-        for name, replacement in [("stream", mock.Mock(side_effect=UnavailableError("full"))), ("_request", older)]:
-            with mock.patch.object(Transport, name, replacement), dev.client.services.register("plain", ttl=1):
-                dev.run("services", "deregister", "plain:0")
-                wait_for("a heartbeat", lambda: dev.client.services.lookup("plain"))
-            self.assertNotIn("plain:0", dev.run("checks"))
+    def test_a_registration_works_without_streams(self) -> None:
+        refusing = mock.patch.object(Transport, "stream", side_effect=UnavailableError("full"))
+        with refusing, dev.client.services.register("plain", ttl=1):
+            dev.run("services", "deregister", "plain:0")
+            wait_for("a heartbeat", lambda: dev.client.services.lookup("plain"))
+        self.assertNotIn("plain:0", dev.run("checks"))
 
     def test_an_instance_must_pass_its_probes(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -395,28 +389,6 @@ class Keys(ClusterTest):
                 [Change(it.key, it.value, it.version) for it in retry(keys.list) if it.key == "cli/color"], [change]
             )
             self.assertEqual(change.value, b"blue")
-
-    def test_keys_are_inferred_if_the_agent_does_not_report_them(self) -> None:
-        call = Transport.call
-
-        def without_route(transport: Transport, method: str, path: str, query: Query | None = None) -> object:
-            return call(transport, method, path.replace("key-spaces", "unknown-route"), query)
-
-        for agent in [dev, a]:
-            retry(partial(agent.run, "kv", "put", "inferred", "1"))
-            with mock.patch.object(Transport, "call", without_route):
-                self.assertTrue(retry(partial(agent.connect().keys.get, "inferred")))
-
-    def test_kv_is_the_store_and_warns_once_if_the_agent_uses_the_consistent_keys(self) -> None:
-        plain = Agent("storing", cluster.directory)
-        self.addCleanup(plain.kill)
-        plain.start()
-        for agent, warnings in [(plain, 0), (dev, 1), (a, 1)]:
-            client = agent.connect()
-            with mock.patch.object(logging.getLogger("thane"), "warning") as warning:
-                client.kv.put("deprecated", "1")
-                self.assertEqual(client.kv.list("deprecated"), [client.store.get("deprecated")])
-            self.assertEqual(str(warning.call_args_list).count("Client.kv is deprecated"), warnings)
 
     def test_a_transaction_applies_all_edits_or_none(self) -> None:
         for client in [dev.client, a.client]:
@@ -616,27 +588,6 @@ class Locks(ClusterTest):
         with dev.client.lock("guard"):
             self.assertRaises(ConflictError, lock.transact, [Delete("guarded")])
         self.assertTrue(dev.client.consistent.get("guarded"))
-
-    def test_a_holder_reads_its_lock_only_if_the_agent_does_not_check_it(self) -> None:
-        exchange = Transport.exchange
-        for is_older_agent in [False, True]:
-            with self.subTest(is_older_agent=is_older_agent):
-                self.check_renewals(exchange, is_older_agent)
-
-    def check_renewals(self, exchange: Callable[..., Any], is_older_agent: bool) -> None:
-        methods: list[str] = []
-        is_checked = False
-
-        async def record(transport: Transport, method: str, *rest: Any) -> object:
-            nonlocal is_checked
-            document, headers = await exchange(transport, method, *rest)
-            is_checked |= "x-thane-locks-checked" in headers
-            methods.append(method)
-            return document, {} if is_older_agent else headers
-
-        with dev.client.lock("checked", lease=3), mock.patch.object(Transport, "exchange", record):
-            wait_for("two renewals", lambda: methods.count("PUT") >= 2)
-        self.assertEqual("GET" in methods, is_older_agent or not is_checked)
 
     def test_the_holder_can_be_read_and_followed(self) -> None:
         for near, far in [(dev, dev), (a, b)]:

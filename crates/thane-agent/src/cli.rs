@@ -15,8 +15,8 @@ use std::ffi::OsString;
 use thane_cli::{
     Command, Run, SERFS, acl, backup, cells, checks, doctor, event, explain, force_leave,
     gossip_keys, history, identity, info, join, keygen, kv, leave, listed, lock, members, monitor,
-    no_such_command, operator, order, print_version, publish, query, reachability, ready, reload,
-    rtt, services, show_help, subscribe, tags, template, topics, ui, version, voters,
+    no_such_command, operator, print_version, publish, query, reachability, ready, reload, rtt,
+    services, show_help, subscribe, tags, template, topics, ui, version, voters,
 };
 use thane_daemon::agent;
 use thane_term::exit::Exit;
@@ -70,7 +70,6 @@ const COMMANDS: &[Command] = &[
     Command::group(migrate::flags, show_help, migrate::COMMANDS),
     Command::new(monitor::flags, monitor::run),
     Command::group(operator::flags, show_help, operator::COMMANDS),
-    Command::group(order::flags, order::run, order::COMMANDS),
     Command::per_cell(publish::flags, publish::run),
     Command::new(query::flags, query::run),
     Command::new(reachability::flags, reachability::run),
@@ -115,7 +114,7 @@ const SECTIONS: [(&str, &[&str]); 6] = [
     (
         "Setup and maintenance",
         &[
-            "backup", "cells", "init", "migrate", "order", "reload", "validate", "voters",
+            "backup", "cells", "init", "migrate", "reload", "validate", "voters",
         ],
     ),
     ("Security", &["acl", "identity", "operator"]),

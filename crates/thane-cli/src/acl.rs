@@ -5,15 +5,13 @@ mod token;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use thane::ErrorCode;
-use thane_api::client::RpcError;
 use thane_api::documents::operator::{AclDocument, TokenEntry};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::ReadTokenClock;
 
 use super::Command;
-use super::connection::{OrFailed as _, connect, with_connection};
+use super::connection::{call, connect, with_connection};
 use super::encoding::{Format, with_format};
 use super::signed_change::fetch;
 
@@ -50,7 +48,7 @@ fn list_flags() -> FlagSet {
 fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let known = fetch(&mut connect(parsed)?, "listing policies and tokens")?;
-    let now = token_clock(parsed)?.unwrap_or_else(SystemTime::now);
+    let now = token_clock(parsed)?;
     let document = AclDocument::of(&known, now);
     if format == Format::Json {
         return output.json(&document);
@@ -84,17 +82,11 @@ fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     Ok(output.plain_table(&rows, 2)?)
 }
 
-/// Returns the time by which the agent expires tokens, if it reports one.
-///
-/// This uses a separate connection, because an older agent closes it after an unknown command.
-fn token_clock(parsed: &Parsed) -> Result<Option<SystemTime>, Failure> {
-    let ms = match connect(parsed)?.call(&ReadTokenClock) {
-        Err(RpcError::Agent(error)) if error.code() == Some(ErrorCode::UnsupportedCommand) => {
-            return Ok(None);
-        }
-        response => response.or_failed("reading the agent's clock")?,
-    };
-    Ok(UNIX_EPOCH.checked_add(Duration::from_millis(ms)))
+/// Returns the time by which the agent expires tokens.
+fn token_clock(parsed: &Parsed) -> Result<SystemTime, Failure> {
+    let ms = call(parsed, "reading the agent's clock", &ReadTokenClock)?;
+    let time = UNIX_EPOCH.checked_add(Duration::from_millis(ms));
+    time.ok_or_else(|| Failure::new(format!("The agent reports an invalid time: {ms} ms.")))
 }
 
 fn token_row(token: &TokenEntry<'_>) -> [String; 5] {

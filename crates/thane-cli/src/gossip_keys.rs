@@ -9,9 +9,7 @@ use thane_term::format::{some_of, table};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_term::terminal::Style;
-use thane_wire::rpc::{
-    CheckKeyChange, ForceKeyChange, KeyReply, ListCells, MemberStatus, Request, ResponseBody,
-};
+use thane_wire::rpc::{CheckKeyChange, KeyReply, ListCells, MemberStatus, Request, ResponseBody};
 
 use super::connection::{connect, with_connection};
 use super::encoding::{Format, with_format};
@@ -128,40 +126,13 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let progress = Progress::start("waiting for all members to respond");
     // Serf's scripts expect these changes to succeed while members are down.
     let is_careful = stdout().is_terminal() && !parsed[FORCE];
-    let mut result = match action {
+    let result = match action {
         KeyAction::Use(_) | KeyAction::Remove(_) if is_careful && client.is_thane() => {
-            // An earlier release closes the connection after this command.
-            match connect(parsed)?.call(&CheckKeyChange) {
-                Err(RpcError::Agent(error)) if error.code() == Some(ErrorCode::MembersAbsent) => {
-                    Err(RpcError::Agent(error))
-                }
-                _ => perform(&mut client, action),
-            }
+            let checked = client.call(&CheckKeyChange);
+            checked.and_then(|()| perform(&mut client, action))
         }
         _ => perform(&mut client, action),
     };
-    // An older agent refuses by itself, and only an agent that has refused is known to support the
-    // command that forces a change.
-    if let (KeyAction::Use(key) | KeyAction::Remove(key), Err(RpcError::Agent(error))) =
-        (action, &result)
-        && error.code() == Some(ErrorCode::MembersAbsent)
-        && !is_careful
-    {
-        let request = ForceKeyChange {
-            key: key.to_owned(),
-            is_removal: matches!(action, KeyAction::Remove(_)),
-        };
-        result = client.call(&request).map(|nodes| {
-            (
-                KeyReply {
-                    nodes,
-                    responses: nodes,
-                    ..KeyReply::default()
-                },
-                None,
-            )
-        });
-    }
     let absent = if matches!(result, Ok((_, None))) {
         absent_members(&mut client, &words)
     } else {

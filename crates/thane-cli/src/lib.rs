@@ -48,7 +48,6 @@ pub mod lock;
 pub mod members;
 pub mod monitor;
 pub mod operator;
-pub mod order;
 pub mod progress;
 pub mod publish;
 pub mod query;
@@ -386,14 +385,20 @@ pub fn print_version() -> Exit {
     }
 }
 
+/// Returns the entry of `commands` that has replaced `word`, or that is closest to it.
+pub fn meant_command(word: &str, commands: &[Command]) -> Option<&'static str> {
+    let word = if word == "order" { "voters" } else { word };
+    nearest(word, commands.iter().map(Command::name))
+}
+
 /// Formats the error for an unknown command, suggesting the entry of `commands` that is closest to
 /// `word`.
 pub fn no_such_command(name: &str, word: &str, commands: &[Command]) -> String {
     if let Some(advice) = consul::command_advice(name) {
         return format!("Unknown command '{name}', which is Consul's. {advice}\n");
     }
-    let meant = nearest(word, commands.iter().map(Command::name));
-    let meant = meant.map_or_default(|near| format!("; did you mean '{near}'?"));
+    let meant =
+        meant_command(word, commands).map_or_default(|near| format!("; did you mean '{near}'?"));
     format!("Unknown command '{}'{meant}\n", for_terminal(name))
 }
 

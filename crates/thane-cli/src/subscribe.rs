@@ -248,14 +248,7 @@ impl Reader {
         };
         let mut part = TopicPart::default();
         if std::mem::take(&mut self.is_behind) && self.wants_only_payloads {
-            match read_payloads(client, read) {
-                Err(error) if error.code() == Some(ErrorCode::UnsupportedCommand) => {
-                    self.wants_only_payloads = false;
-                    // An agent closes the connection after a command that it does not know.
-                    *client = reconnect(parsed)?;
-                }
-                result => part = result?,
-            }
+            part = read_payloads(client, read)?;
         }
         if part.messages.is_empty() {
             part = client.call(read)?;

@@ -5,7 +5,6 @@ mod directory;
 mod resize;
 mod table;
 
-use std::io;
 use std::path::Path;
 
 use thane::ErrorKind;
@@ -14,7 +13,7 @@ use thane_api::documents::order::{MissingVoter, OrderDocument};
 use thane_api::quorum::Outlook;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output, advise};
-use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, OrderStatus, OrderVoter, SessionEntry};
+use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, OrderStatus, SessionEntry};
 
 use self::directory::Change;
 use super::Command;
@@ -66,7 +65,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     }
 }
 
-pub(super) fn status_flags() -> FlagSet {
+fn status_flags() -> FlagSet {
     with_format(with_cell(with_connection(FlagSet::new(
         "voters status [flags]",
         "Show the leader, each voter's lag, and the failure tolerance",
@@ -79,26 +78,7 @@ pub(super) fn status_flags() -> FlagSet {
     ))))
 }
 
-/// The parts of the status that differ between `thane voters` and `thane order`.
-pub(super) struct Layout {
-    /// Prints the table of voters, and the summary below it.
-    pub(super) print: fn(&[OrderVoter], &Outlook, &mut Output) -> io::Result<()>,
-    /// The sentence that precedes the advice if the voters do not work.
-    pub(super) outage: &'static str,
-}
-
 fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
-    status_in(
-        &Layout {
-            print: table::print,
-            outage: "Locks, consistent keys and ordered topics are unavailable on this agent.",
-        },
-        parsed,
-        output,
-    )
-}
-
-pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let mut client = connect_to_diagnose(parsed)?;
     let voters = client
@@ -116,13 +96,7 @@ pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -
         missing.push(MissingVoter::of(voter, why.as_ref()));
     }
     let sessions = match client.call(&ListSessions) {
-        // Agents and voters of an earlier release have no sessions.
-        Err(RpcError::Agent(error))
-            if error.kind() == ErrorKind::Disabled
-                || error.code() == Some(thane::ErrorCode::UnsupportedCommand) =>
-        {
-            Ok(Vec::new())
-        }
+        Err(RpcError::Agent(error)) if error.kind() == ErrorKind::Disabled => Ok(Vec::new()),
         Err(RpcError::Agent(error)) => Err(error),
         Err(error) => Err(thane::Error::unavailable(error.to_string())),
         Ok(sessions) => Ok(sessions),
@@ -132,7 +106,7 @@ pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -
             output.json(&OrderDocument::of(&voters, &outlook, &missing, &sessions))?;
         }
         Format::Text => {
-            (layout.print)(&voters, &outlook, output)?;
+            table::print(&voters, &outlook, output)?;
             for it in &missing {
                 output.line(&it.sentence())?;
             }
@@ -150,8 +124,7 @@ pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -
         Ok(())
     } else {
         Err(Failure::Aside(format!(
-            "{} {}",
-            layout.outage,
+            "Locks, consistent keys and ordered topics are unavailable on this agent. {}",
             outlook.remedy(&missing)
         )))
     }
@@ -184,12 +157,7 @@ fn locks(session: &SessionEntry) -> Vec<[String; 3]> {
         .collect()
 }
 
-pub(super) fn change(
-    parsed: &Parsed,
-    output: &mut Output,
-    change: &str,
-    done: &str,
-) -> CommandResult {
+fn change(parsed: &Parsed, output: &mut Output, change: &str, done: &str) -> CommandResult {
     let [member] = parsed.args() else {
         return Err(Failure::Usage("Expected one member name."));
     };
@@ -201,7 +169,7 @@ pub(super) fn change(
     Ok(output.line(&done.replace("{}", member))?)
 }
 
-pub(super) fn add_flags() -> FlagSet {
+fn add_flags() -> FlagSet {
     with_key_file(with_connection(FlagSet::new(
         "voters add [flags] MEMBER",
         "Add a voter",
@@ -213,13 +181,13 @@ pub(super) fn add_flags() -> FlagSet {
     .mixed()
 }
 
-pub(super) fn add(parsed: &Parsed, output: &mut Output) -> CommandResult {
+fn add(parsed: &Parsed, output: &mut Output) -> CommandResult {
     directory::check(parsed, Change::Added)?;
     change(parsed, output, "add", "Added voter '{}'.")?;
     directory::update(parsed, Change::Added)
 }
 
-pub(super) fn remove_flags() -> FlagSet {
+fn remove_flags() -> FlagSet {
     with_key_file(with_connection(FlagSet::new(
         "voters remove [flags] MEMBER",
         "Remove a voter",
@@ -236,7 +204,7 @@ pub(super) fn remove_flags() -> FlagSet {
     .mixed()
 }
 
-pub(super) fn remove(parsed: &Parsed, output: &mut Output) -> CommandResult {
+fn remove(parsed: &Parsed, output: &mut Output) -> CommandResult {
     directory::check(parsed, Change::Removed)?;
     change(parsed, output, "remove", "Removed voter '{}'.")?;
     directory::update(parsed, Change::Removed)?;
@@ -253,7 +221,7 @@ pub(super) fn remove(parsed: &Parsed, output: &mut Output) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn transfer_flags() -> FlagSet {
+fn transfer_flags() -> FlagSet {
     with_connection(FlagSet::new(
         "voters transfer [flags] MEMBER",
         "Transfer leadership to another voter",
@@ -270,7 +238,7 @@ fn transfer(parsed: &Parsed, output: &mut Output) -> CommandResult {
     change(parsed, output, "lead", "Transferred leadership to '{}'.")
 }
 
-pub(super) fn recover_flags() -> FlagSet {
+fn recover_flags() -> FlagSet {
     FlagSet::new(
         "voters recover [flags] DIRECTORY",
         "Restart from a single voter after the quorum is permanently lost",
@@ -304,7 +272,7 @@ pub(super) fn recover_flags() -> FlagSet {
     .example("thane voters recover -node=db-1 /var/lib/thane/data")
 }
 
-pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
+fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [folder] = parsed.args() else {
         return Err(Failure::Usage("Expected the -data-dir of one agent."));
     };

@@ -221,18 +221,6 @@ impl FlagSet {
         self
     }
 
-    /// Returns the same flags for an older name of the command. `about` should refer to the current
-    /// name.
-    pub fn under_older_name(self, usage_line: &'static str, about: &'static str) -> Self {
-        Self {
-            usage_line,
-            synopsis: about.trim_end_matches('.'),
-            about,
-            examples: Vec::new(),
-            ..self
-        }
-    }
-
     /// Adds a flag whose default is empty, zero or `false`.
     pub fn flag<T: FlagType + ?Sized>(self, flag: Flag<T>, help: &'static str) -> Self {
         self.flag_or(flag, T::Owned::default(), help)

@@ -61,7 +61,7 @@ impl Folders {
         Arc::new(move |agent| {
             let mut flags = vec![
                 format!("-config-file={}", config.display()),
-                format!("-order-voters={}", voters.join(",")),
+                format!("-voters={}", voters.join(",")),
                 format!("-rpc-addr={}:{PORT}", place.ip(agent)),
                 "-log-level=info".to_owned(),
             ];

@@ -181,8 +181,6 @@ class Client(_Wrapper[_client.Client]):
     """The eventually consistent store."""
     consistent: Keys
     """The strongly consistent keys, which require voters."""
-    kv: Keys
-    """Deprecated: use `keys` or `store`. This is the store, and warns once if `keys` is not."""
     services: Services
 
     def __init__(
@@ -202,7 +200,6 @@ class Client(_Wrapper[_client.Client]):
         self.keys = Keys(inner.keys)
         self.store = Keys(inner.store)
         self.consistent = Keys(inner.consistent)
-        self.kv = Keys(_keys.Keys(inner._transport, inner._key_setting.store))
         self.services = Services(inner.services)
 
     close = _adapt(_client.Client.close, lambda _: None)

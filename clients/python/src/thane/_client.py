@@ -46,8 +46,7 @@ class Client:
     ) -> None:
         settings = Settings(address, token, ca_file, ssl_context, server_name)
         self._transport = Transport(settings, timeout, self._runtime(), self._runtime())
-        self._key_setting = KeySetting()
-        self.keys = Keys(self._transport, self._key_setting.space)
+        self.keys = Keys(self._transport, KeySetting().space)
         self.store = Keys(self._transport, STORE)
         self.consistent = Keys(self._transport, CONSISTENT)
         self.services = Services(self._transport)

@@ -7,8 +7,6 @@ class ThaneError(Exception):
     `kind` and `code` are the stable names in docs/reference/errors.md. `code` is empty if the error has none.
     """
 
-    _status = 0
-
     def __init__(self, message: str, kind: str = "", code: str = "") -> None:
         super().__init__(message)
         self.kind = kind
@@ -57,9 +55,6 @@ _CLASSES: dict[str, type[ThaneError]] = {
 # For responses without a kind, which come from the server's guard, from Consul's API or from a proxy.
 _KINDS = {403: "denied", 408: "unavailable", 429: "overloaded", 501: "disabled"}
 
-# How 0.1.2 rejects the features that have no safe fallback.
-_TOO_OLD = ("Unknown parameter 'age'", 'unknown action "check"', 'the action "check-lock" does not take "session"')
-
 
 def undecided(method: str, message: str, kind: str = "in-doubt", code: str = "") -> ThaneError:
     """Return the error for a request whose outcome is unknown, which matters only for a write."""
@@ -70,8 +65,6 @@ def undecided(method: str, message: str, kind: str = "in-doubt", code: str = "")
 
 def from_response(method: str, status: int, message: str, kind: str, code: str) -> ThaneError:
     """Classify an error response."""
-    if message.startswith(_TOO_OLD):
-        return ThaneError(f"the agent is too old for this request; upgrade it: {message}", "disabled")
     kind = kind or _KINDS.get(status, "in-doubt" if status >= 500 else "invalid")
     if kind in ("in-doubt", "internal"):
         return undecided(method, message, kind, code)

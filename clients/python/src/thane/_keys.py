@@ -6,19 +6,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from dataclasses import dataclass, field
 from typing import Any
 
-from ._errors import ClosedError, NotFoundError, ThaneError, UnavailableError
+from ._errors import NotFoundError, ThaneError, UnavailableError
 from ._runtime import now
 from ._streams import Stream, Watch
-from ._transport import Backoff, Transport, duration, escape, log, to_bytes
+from ._transport import Backoff, Transport, duration, escape, to_bytes
 
 # The routes of the two key spaces.
 STORE = "kv"
 CONSISTENT = "consistent"
-
-_KV_WARNING = (
-    "Client.kv is deprecated: it uses the store, but 'thane kv' uses the consistent keys on this agent. "
-    "Use Client.keys to see the same keys, or Client.store to stay with the store."
-)
 
 
 @dataclass(frozen=True)
@@ -125,15 +120,15 @@ class Keys:
         body = to_bytes(value)
         await self._transport.call("PUT", await self._path(key), query, body)
 
-    async def delete(self, key: str, *, cas: str | None = None, local_cas: str | None = None) -> bool | None:
+    async def delete(self, key: str, *, cas: str | None = None, local_cas: str | None = None) -> bool:
         """Delete a key. With `cas` or `local_cas`, as for `put`, raise `ConflictError` unless it has that version.
 
-        Return whether this call deleted the key, or None if the agent is too old to report that.
+        Return whether this call deleted the key.
         """
         query = {"cas": _condition(cas), "local_cas": _condition(local_cas)}
         path = await self._path(key)
         _, headers = await self._transport.exchange("DELETE", path, query, b"", self._transport.timeout)
-        return headers["x-thane-deleted"] == "true" if "x-thane-deleted" in headers else None
+        return headers.get("x-thane-deleted") == "true"
 
     async def count(self, key: str, by: int = 1) -> int:
         """Add to a counter, and return its total on this agent. Only the store has counters."""
@@ -245,54 +240,12 @@ class KeySetting:
 
     def __init__(self) -> None:
         self._space: str | None = None
-        self._is_checked = False
 
     async def space(self, transport: Transport) -> str:
-        self._space = self._space or await _read_setting(transport)
+        if self._space is None:
+            spaces = await transport.call("GET", "key-spaces")
+            self._space = STORE if spaces["default"] == "store" else CONSISTENT
         return self._space
-
-    async def store(self, transport: Transport) -> str:
-        """Return the store's route, and warn once if the agent uses the other key space."""
-        if not self._is_checked:
-            self._is_checked = True
-            try:
-                if await self.space(transport) == CONSISTENT:
-                    log.warning(_KV_WARNING)
-            except ThaneError as error:
-                # The warning must not make a request fail.
-                self._is_checked = not isinstance(error, UnavailableError)
-        return STORE
-
-
-async def _read_setting(transport: Transport) -> str:
-    try:
-        return STORE if (await transport.call("GET", "key-spaces"))["default"] == "store" else CONSISTENT
-    except ThaneError as error:
-        if error.kind != "invalid":  # The kind of a 404 for an unknown route.
-            raise
-    return await _infer_setting(transport)
-
-
-async def _infer_setting(transport: Transport) -> str:
-    """The fallback for agents without the key-spaces route, such as 0.1.1."""
-    # Consul's sessions exist only if /v1/kv has the consistent keys. This request needs no permission and no quorum.
-    try:
-        await transport.call("GET", "/v1/session/info/")
-    except NotFoundError:
-        pass
-    except ThaneError as error:
-        if error.kind == "disabled":
-            return STORE
-        raise
-    # `http_kv`, which -dev sets, has the same effect but leaves 'thane kv' on the store. Only the web UI's stream
-    # tells the two apart. If it is denied, assume `kv`, which `thane init` writes.
-    try:
-        with await transport.stream("ui/events") as events:
-            return STORE if (await events.next()).get("agent", {}).get("key_space") == "store" else CONSISTENT
-    except (UnavailableError, ClosedError):
-        raise
-    except ThaneError:
-        return CONSISTENT
 
 
 async def transact(transport: Transport, edits: Iterable[Edit], *guards: dict[str, str]) -> dict[str, str]:

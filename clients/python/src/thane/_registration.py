@@ -5,9 +5,9 @@ import os
 from contextlib import suppress
 from typing import Any
 
-from ._errors import TRANSIENT, ClosedError, InDoubtError, NotFoundError, ThaneError
+from ._errors import TRANSIENT, ClosedError, ThaneError
 from ._runtime import Runtime, now
-from ._transport import CLEANUP_MAX, Backoff, Events, Transport, escape, log
+from ._transport import CLEANUP_MAX, Backoff, Events, Transport, escape
 
 # Minimum number of seconds between two streams, in case a proxy ends each one immediately.
 _STREAM_INTERVAL = 1.0
@@ -32,8 +32,6 @@ class Registration:
         self._process = os.getpid()
         self._backoff = Backoff(f"the registration of {self.id!r}", maximum=min(ttl / 3, 1.0))
         self._owner: str | None = None
-        # Whether an agent without owners, such as 0.1.2, may have registered the instance.
-        self._is_unowned = False
         self._stream_due = 0.0
         # These runtimes serve as events: each is stopped when the state in its name ends.
         self._wanted = transport.detached().runtime
@@ -61,9 +59,6 @@ class Registration:
         if self._owner:
             path = f"registrations/{escape(self.id)}"
             await self._transport.clean_up(activity, "DELETE", path, self._ttl, {"owner": self._owner})
-        elif self._is_unowned:
-            path = f"/v1/agent/service/deregister/{escape(self.id)}"
-            await self._transport.clean_up(activity, "PUT", path, self._ttl)
 
     async def _start(self, timeout: float) -> "Registration":
         transport = self._transport.closable()
@@ -119,16 +114,9 @@ class Registration:
                 return await self._open_stream(transport, min(timeout, self._ttl / 3))
         self._wanted.check()
 
-        try:
-            query = {"owner": self._owner}
-            granted = await transport.call("PUT", "registrations", query, self._definition, timeout=timeout)
-        except ThaneError as error:
-            if error._status != 404:
-                raise
-            self._owner = None
-            await (self._register_unowned(transport) if is_first else self._beat_unowned(transport))
-        else:
-            self._owner = granted["owner"]
+        query = {"owner": self._owner}
+        granted = await transport.call("PUT", "registrations", query, self._definition, timeout=timeout)
+        self._owner = granted["owner"]
         if needs_stream:
             self._stream_due = now() + _STREAM_PAUSE
 
@@ -141,25 +129,6 @@ class Registration:
         # The stream must outlast the client's `close`.
         events.move_to(self._background)
         self._background.runtime.spawn(_hold(events, self._streaming), f"thane stream {self.id}")
-
-    async def _register_unowned(self, transport: Transport) -> None:
-        was_registered = self._is_unowned
-        self._is_unowned = True
-        try:
-            query = {"replace-existing-checks": "true"}
-            await transport.call("PUT", "/v1/agent/service/register", query, self._definition)
-        except ThaneError as error:
-            # Unless a request may have taken effect, the ID may belong to another process.
-            self._is_unowned = was_registered or isinstance(error, InDoubtError | ClosedError)
-            raise
-
-    async def _beat_unowned(self, transport: Transport) -> None:
-        self._is_unowned = True
-        try:
-            await transport.call("PUT", f"/v1/agent/check/pass/service:{escape(self.id)}", timeout=self._ttl)
-        except NotFoundError:
-            log.warning("The agent has lost the service %r; registering it again", self.id)
-            await self._register_unowned(transport)
 
 
 async def _hold(events: Events, streaming: Runtime) -> None:

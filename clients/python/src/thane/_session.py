@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from ._errors import TRANSIENT, ClosedError, ThaneError
 from ._runtime import Runtime, now
-from ._transport import Backoff, Transport, escape, log
+from ._transport import Backoff, Transport, log
 
 # The fraction of the lease after which an unrenewed session counts as lost. The rest is the holder's time to stop.
 _TRUSTED = 2 / 3
@@ -98,13 +98,6 @@ class Session:
             log.warning("Lost the lock %r: %s", self.lock, reason)
 
     async def _renew(self) -> None:
-        timeout = self._lease / 3
         # A session can still be renewed after an operator has deleted the key of its lock, so name the lock.
-        fence = self.fence
-        query = {"lock": None if fence is None else self.lock}
-        _, headers = await self._renewals.exchange("PUT", f"sessions/{self.id}", query, b"", timeout)
-        # An older agent may have checked the lock in a replica that is behind.
-        if fence is not None and "x-thane-locks-checked" not in headers:
-            holder = await self._renewals.call("GET", f"locks/{escape(self.lock)}", timeout=timeout)
-            if (holder["session"], holder["fence"]) != (self.id, fence):
-                raise ThaneError("another session holds it", "conflict", "lock-held")
+        query = {"lock": None if self.fence is None else self.lock}
+        await self._renewals.call("PUT", f"sessions/{self.id}", query, b"", timeout=self._lease / 3)

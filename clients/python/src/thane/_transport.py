@@ -197,7 +197,6 @@ class Transport:
         error = from_response(
             method, connection.status, message, kind, connection.headers.get("x-thane-error-code", "")
         )
-        error._status = connection.status
         self.pool.put(connection)
         raise error
 

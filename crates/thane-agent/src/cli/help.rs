@@ -1,10 +1,10 @@
 //! `thane help`: the same text as `-h`, but on standard output, where a pager or `grep` can read
 //! it.
 
-use thane_cli::Command;
+use thane_cli::{Command, meant_command};
 use thane_term::consul;
 use thane_term::format::for_terminal;
-use thane_term::goflags::{FlagSet, Parsed, Width, nearest};
+use thane_term::goflags::{FlagSet, Parsed, Width};
 use thane_term::output::{CommandResult, Failure, Output};
 
 use super::{COMMANDS, usage};
@@ -67,7 +67,7 @@ fn find(group: Option<&Command>, name: &str) -> Result<&'static Command, Failure
             if let Some(advice) = consul::command_advice(&format!("{prefix}{name}")) {
                 return Failure::with_hint(unknown, advice);
             }
-            let hint = match (nearest(name, commands.iter().map(Command::name)), group) {
+            let hint = match (meant_command(name, commands), group) {
                 (Some(near), _) => format!("Did you mean '{prefix}{near}'?"),
                 (None, Some(group)) => format!("Run 'thane help {}' for usage.", group.name()),
                 (None, None) => "Run 'thane help' to list the commands.".to_owned(),

@@ -12,13 +12,13 @@ use crate::voters::Folders;
 
 fn voter(folders: &Folders, name: &str) -> Agent {
     let flags = [
-        format!("-order-voters={name}"),
+        format!("-voters={name}"),
         format!("-data-dir={}", folders.of(name)),
     ];
     let voter = agent(name, None, &[&flags[0], &flags[1]]);
     wait_for_output(
         &voter,
-        &["order", "status", "-format=json"],
+        &["voters", "status", "-format=json"],
         r#""works": true"#,
     );
     voter
@@ -503,10 +503,7 @@ fn an_export_of_consistent_keys_is_from_one_revision_however_slowly_it_is_read()
 fn an_export_warns_if_it_omits_the_keys_of_consul_clients() {
     let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
-    let a = Agent::with_http(
-        231,
-        &["-node=a", "-order-voters=a", "-http-kv=order", &data],
-    );
+    let a = Agent::with_http(231, &["-node=a", "-voters=a", "-http-kv=order", &data]);
     let (succeeded, warning) = try_command(&a, &["kv", "export"]);
     assert!(
         succeeded && warning.contains("omits the keys behind /v1/kv"),

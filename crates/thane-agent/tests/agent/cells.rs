@@ -50,7 +50,7 @@ fn commands_run_in_other_cells_and_name_those_that_they_miss() {
         "-tag=role=db",
         &handler,
         "-event-handler=query=echo up",
-        "-order-voters=b",
+        "-voters=b",
         &data,
     ];
     let mut b = agent("b", Some(&a), &flags);
@@ -190,7 +190,7 @@ fn a_member_that_moves_sets_the_data_of_its_old_cell_aside() {
     let mover = agent(
         "mover",
         Some(&us),
-        &["-cell=eu", "-services", "-order-voters=mover", &data],
+        &["-cell=eu", "-services", "-voters=mover", &data],
     );
     succeeds(&us, "kv put db us");
     for line in [
@@ -217,7 +217,7 @@ fn a_member_that_moves_sets_the_data_of_its_old_cell_aside() {
     wait_for(&us, "cells", "1 cell");
 
     let copy = format!("-data-dir={}/set-aside/eu.1", folders.of("mover"));
-    let old = agent("mover", None, &["-cell=eu", "-order-voters=mover", &copy]);
+    let old = agent("mover", None, &["-cell=eu", "-voters=mover", &copy]);
     assert_eq!(succeeds(&old, "kv get db"), "eu\n");
     wait_for(&old, "kv -consistent get leader", "eu\n");
 }
@@ -226,8 +226,8 @@ fn a_member_that_moves_sets_the_data_of_its_old_cell_aside() {
 fn a_cell_that_was_divided_off_gets_its_own_voters() {
     let folders = Folders::new();
     let data = |name: &str| format!("-data-dir={}", folders.of(name));
-    let a = agent("a", None, &["-cell=eu", "-order-voters=a", &data("a")]);
-    let b = agent("b", Some(&a), &["-order-voters=a", &data("b")]);
+    let a = agent("a", None, &["-cell=eu", "-voters=a", &data("a")]);
+    let b = agent("b", Some(&a), &["-voters=a", &data("b")]);
     succeeds(&b, "kv put color blue");
     succeeds(&b, "topics create -order=total orders");
     wait_for(&b, "lock -wait=3s job echo held", "held\n");
@@ -235,7 +235,7 @@ fn a_cell_that_was_divided_off_gets_its_own_voters() {
     succeeds(&b, "leave");
     b.wait();
 
-    let b = agent("b", Some(&a), &["-cell=us", "-order-voters=b", &data("b")]);
+    let b = agent("b", Some(&a), &["-cell=us", "-voters=b", &data("b")]);
     wait_for(&b, "lock -wait=3s job echo held", "held\n");
     succeeds(&b, "publish orders second");
     assert_eq!(succeeds(&b, "kv get color"), "blue\n");
@@ -245,7 +245,7 @@ fn a_cell_that_was_divided_off_gets_its_own_voters() {
 fn a_site_without_voters_stays_ready_and_holds_locks_in_another_cell() {
     let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("dc"));
-    let dc = agent("dc", None, &["-cell=dc", "-order-voters=dc", &data]);
+    let dc = agent("dc", None, &["-cell=dc", "-voters=dc", &data]);
     let free = TcpListener::bind("127.0.24.2:0").unwrap();
     let web = free.local_addr().unwrap().to_string();
     drop(free);

@@ -101,7 +101,7 @@ fn a_translated_server_and_client_form_a_cluster() {
     assert!(agents[1].wait_for("Profile").contains("Encrypted: true"));
     assert_eq!(agents[1].address("Bind addr"), format!("{client}:8301"));
     assert!(resolves(&format!("{server}:8600"), "web.service.eu.consul"));
-    wait_for_output(&agents[1], &["order", "status"], "leads");
+    wait_for_output(&agents[1], &["voters", "status"], " leader ");
     let put = || fetch(&format!("{client}:8500"), "PUT /v1/kv/a?cas=0", "");
     assert_eq!(
         [put(), put()].map(|response| response.trim_end().ends_with("true")),

@@ -77,7 +77,7 @@ fn without_proc_no_process_of_a_job_outlives_its_lock() {
     let a = agent(
         "a",
         None,
-        &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))],
+        &["-voters=a", &format!("-data-dir={}", folders.of("a"))],
     );
     let hold = |name: &str, script: &str| -> Option<Child> {
         let mut command = unshare(&["--mount"], &a)?;

@@ -442,7 +442,7 @@ fn voters_are_shown_and_changed() {
         9,
         &[
             "-node=alpha",
-            "-order-voters=alpha",
+            "-voters=alpha",
             &format!("-data-dir={}", data.path().display()),
         ],
     );

@@ -327,10 +327,10 @@ fn revoking_names_the_other_open_tokens_and_leaves_no_harmful_advice() {
         ("own", "member", "web-2"),
     ]
     .map(|(file, role, names)| operator.token(file, role, names));
-    let voter = operator.enroll("db", "db", None, "-order-voters=db");
-    let _first = operator.enroll("web-1", "web", Some(&voter), "-order-voters=db");
-    let second = operator.enroll("web-2", "own", Some(&voter), "-order-voters=db");
-    wait_for(&second, "order status", "leads");
+    let voter = operator.enroll("db", "db", None, "-voters=db");
+    let _first = operator.enroll("web-1", "web", Some(&voter), "-voters=db");
+    let second = operator.enroll("web-2", "own", Some(&voter), "-voters=db");
+    wait_for(&second, "voters status", " leader ");
     let text = operator.run(&voter, "identity revoke -operator-key=@key web-2");
     assert!(
         text.contains(&format!("token {web} also covers 'web-2'")) && !text.contains(&db),
@@ -430,7 +430,7 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
     set_mode("optional");
     let start = |name: &str, host, seed| {
         let more = format!(
-            "-config-file=@mode.json -order-voters=db -http-kv=order {}",
+            "-config-file=@mode.json -voters=db -http-kv=order {}",
             http_flag(host)
         );
         agent(
@@ -468,8 +468,8 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
     reload("required", "identities are now required");
     operator.fails(&web, "lock job echo held", "role locks");
     assert!(fetch(&web.address("HTTP addr"), "GET /v1/kv/a", "").starts_with("HTTP/1.0 403"));
-    operator.fails(&web, "order add web", "requires the role voter");
-    assert!(operator.run(&web, "order status").contains("db"));
+    operator.fails(&web, "voters add web", "requires the role voter");
+    assert!(operator.run(&web, "voters status").contains("db"));
     wait_for(&db, "lock job echo held", "held");
     reload("off", "restart the agent to apply changes to identity");
     reload("optional", "identities are now optional");
@@ -500,8 +500,8 @@ fn a_reload_neither_opens_the_cluster_nor_stops_a_voter() {
     operator.fails(&db, "reload", "would let any host join");
     db.kill();
 
-    let db = start("-config-file=@mode.json -order-voters=db");
-    wait_for(&db, "order status", "leads");
+    let db = start("-config-file=@mode.json -voters=db");
+    wait_for(&db, "voters status", " leader ");
     set_mode("required");
     operator.fails(&db, "reload", "do not have the role voter: db.");
 }
@@ -511,11 +511,11 @@ fn a_stalled_member_keeps_its_name_although_it_completes_no_handshake() {
     let operator = Operator::new();
     operator.token("db", "voter", "db");
     operator.token("web", "member", "web");
-    let voter = operator.enroll("db", "db", None, "-order-voters=db");
-    wait_for(&voter, "order status", "leads");
+    let voter = operator.enroll("db", "db", None, "-voters=db");
+    wait_for(&voter, "voters status", " leader ");
     operator.run(&voter, "kv put -consistent color blue");
-    let original = operator.enroll("web", "web", Some(&voter), "-order-voters=db");
-    wait_for(&original, "order status", "leads");
+    let original = operator.enroll("web", "web", Some(&voter), "-voters=db");
+    wait_for(&original, "voters status", " leader ");
     original.signal("STOP");
     assert!(
         Command::new("cp")

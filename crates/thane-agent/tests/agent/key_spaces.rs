@@ -15,7 +15,7 @@ use crate::voters::Folders;
 
 fn voter(folders: &Folders, flags: &[&str]) -> Agent {
     let data = format!("-data-dir={}", folders.of("a"));
-    let voter = agent("a", None, &[&["-order-voters=a", &data], flags].concat());
+    let voter = agent("a", None, &[&["-voters=a", &data], flags].concat());
     wait_until("a leader", || kv(&voter, &["-consistent", "list"]).0 == 0);
     voter
 }

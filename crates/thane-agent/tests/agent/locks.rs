@@ -17,7 +17,7 @@ fn voter(folders: &Folders) -> Agent {
     agent(
         "a",
         None,
-        &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))],
+        &["-voters=a", &format!("-data-dir={}", folders.of("a"))],
     )
 }
 
@@ -78,7 +78,7 @@ fn a_lock_passes_on_with_a_higher_fencing_token_when_its_holder_is_killed() {
     assert_eq!(code(&["lock", "backup", "./no-such-program"]), Some(127));
     let (mut first, before) = hold(&a, ":");
     assert_eq!(code(&["lock", "-wait=200ms", "backup", "true"]), Some(75));
-    assert!(try_command(&a, &["order", "status"]).1.contains("backup"));
+    assert!(try_command(&a, &["voters", "status"]).1.contains("backup"));
     first.kill().unwrap();
     first.wait().unwrap();
     let (mut second, after) = hold(&a, ":");
@@ -355,7 +355,9 @@ fn waiters_run_in_order_and_leave_the_queue_however_they_exit() {
     }
     wait_for_waiters(&a, 3);
     assert!(
-        !try_command(&a, &["order", "status"]).1.contains("waiters/"),
+        !try_command(&a, &["voters", "status"])
+            .1
+            .contains("waiters/"),
         "a place in the queue is not a lock"
     );
     holder.wait().unwrap();
@@ -373,11 +375,7 @@ fn a_waiter_survives_a_restart_of_its_agent_and_the_only_voter() {
         agent(
             "a",
             None,
-            &[
-                "-order-voters=a",
-                &format!("-data-dir={}", folders.of("a")),
-                &rpc,
-            ],
+            &["-voters=a", &format!("-data-dir={}", folders.of("a")), &rpc],
         )
     };
     let mut a = start();
@@ -400,11 +398,7 @@ fn a_job_that_ends_while_its_agent_restarts_releases_the_lock() {
         agent(
             "a",
             None,
-            &[
-                "-order-voters=a",
-                &format!("-data-dir={}", folders.of("a")),
-                &rpc,
-            ],
+            &["-voters=a", &format!("-data-dir={}", folders.of("a")), &rpc],
         )
     };
     let mut a = start();

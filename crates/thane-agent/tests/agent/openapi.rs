@@ -214,7 +214,7 @@ fn requests_and_responses_match_their_schemas() {
     let flags = [
         "-node=a",
         "-cell=eu",
-        "-order-voters=a",
+        "-voters=a",
         "-http-kv=order",
         "-identity=optional",
     ];

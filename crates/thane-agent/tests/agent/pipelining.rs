@@ -15,9 +15,9 @@ fn voter(folders: &Folders) -> Agent {
     let voter = agent(
         "a",
         None,
-        &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))],
+        &["-voters=a", &format!("-data-dir={}", folders.of("a"))],
     );
-    wait_for_output(&voter, &["order", "status"], "leads");
+    wait_for_output(&voter, &["voters", "status"], " leader ");
     voter
 }
 

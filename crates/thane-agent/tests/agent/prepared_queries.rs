@@ -168,7 +168,7 @@ fn a_query_fails_over_and_does_not_report_an_unreachable_cell_as_empty() {
 fn a_session_in_another_cell_needs_a_node_and_takes_its_queries_with_it() {
     let folders = Folders::new();
     let (eu, us) = two_cells(&[
-        "-order-voters=b",
+        "-voters=b",
         "-http-kv=order",
         &format!("-data-dir={}", folders.of("b")),
     ]);
@@ -251,7 +251,7 @@ fn watching_the_sessions_of_queries_does_not_prevent_shutdown() {
     let data_dir = format!("-data-dir={}", folders.of("a"));
     let agent = Agent::start(&[
         "-node=a",
-        "-order-voters=a",
+        "-voters=a",
         "-http-addr=127.0.0.1:0",
         "-http-kv=order",
         &data_dir,

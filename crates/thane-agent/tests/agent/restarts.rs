@@ -18,10 +18,7 @@ fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {
         agent(
             name,
             seed,
-            &[
-                "-order-voters=a,b,c",
-                &format!("-data-dir={}", folders.of(name)),
-            ],
+            &["-voters=a,b,c", &format!("-data-dir={}", folders.of(name))],
         )
     };
     let a = start("a", None);

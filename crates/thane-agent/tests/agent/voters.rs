@@ -27,10 +27,7 @@ impl Folders {
         agent(
             name,
             seed,
-            &[
-                "-order-voters=a,b,c",
-                &format!("-data-dir={}", self.of(name)),
-            ],
+            &["-voters=a,b,c", &format!("-data-dir={}", self.of(name))],
         )
     }
 }
@@ -38,7 +35,7 @@ impl Folders {
 /// Waits until the voters are in the expected state.
 fn wait_for_status(agent: &Agent, wanted: impl Fn(&Value) -> bool) {
     wait_for("the status of the voters", || {
-        let output = output_of(agent, &["order", "status", "-format=json"]);
+        let output = output_of(agent, &["voters", "status", "-format=json"]);
         let status = serde_json::from_slice::<Value>(&output.stdout);
         ensure!(status.is_ok_and(|status| wanted(&status)), "{output:?}");
         Ok(())
@@ -63,7 +60,7 @@ fn voters_are_set_up_with_one_flag_and_managed_with_commands() {
         "-event-handler=topic:ledger=echo \"$SERF_TOPIC_ORDER $SERF_TOPIC_ID $(cat)\" >> {}",
         handled.path()
     );
-    let d: Agent = agent("d", Some(&a), &["-order-voters=a,b,c", &handler]);
+    let d: Agent = agent("d", Some(&a), &["-voters=a,b,c", &handler]);
     wait_for_status(&d, |status: &Value| {
         status["works"] == true && status["may_fail"] == 1
     });
@@ -82,8 +79,8 @@ fn voters_are_set_up_with_one_flag_and_managed_with_commands() {
     handled.wait_for("2 (order)/2 two\n3 (order)/3 three\n");
 
     assert_eq!(
-        thane(&d, &["order", "transfer", "b"]),
-        (true, "'b' leads.\n".to_owned())
+        thane(&d, &["voters", "transfer", "b"]),
+        (true, "Transferred leadership to 'b'.\n".to_owned())
     );
     wait_for_status(&d, |status: &Value| state(status, "b") == Some("leads"));
     b.kill();
@@ -97,17 +94,17 @@ fn voters_are_set_up_with_one_flag_and_managed_with_commands() {
     let (is_well, printed): (bool, String) = thane(&d, &["doctor", "-format=json"]);
     assert!(!is_well && printed.contains("\"order-voter\""), "{printed}");
     assert_eq!(
-        thane(&d, &["order", "remove", "b"]),
+        thane(&d, &["voters", "remove", "b"]),
         (true, "Removed voter 'b'.\n".to_owned())
     );
-    let (_, printed): (bool, String) = thane(&d, &["order", "add", "d"]);
+    let (_, printed): (bool, String) = thane(&d, &["voters", "add", "d"]);
     assert!(
         printed.contains("is it a live member with a -data-dir?"),
         "{printed}"
     );
     let b: Agent = folders.start("b", Some(&a));
     assert_eq!(
-        thane(&b, &["order", "add", "b"]),
+        thane(&b, &["voters", "add", "b"]),
         (true, "Added voter 'b'.\n".to_owned())
     );
     wait_for_status(&b, |status: &Value| status["may_fail"] == 1);
@@ -121,9 +118,9 @@ fn the_next_voter_can_be_stopped_as_soon_as_the_status_says_so() {
     wait_for_status(&b, |status| {
         status["works"] == true && status["may_fail"] == 1
     });
-    assert!(thane(&b, &["order", "transfer", "a"]).0);
+    assert!(thane(&b, &["voters", "transfer", "a"]).0);
     c.kill();
-    let (_, status) = try_command(&b, &["order", "status"]);
+    let (_, status) = try_command(&b, &["voters", "status"]);
     assert!(
         !status.contains("can tolerate"),
         "the leader has not noticed yet, but c is gone: {status}"
@@ -147,7 +144,7 @@ fn the_next_voter_can_be_stopped_as_soon_as_the_status_says_so() {
 
 #[test]
 fn a_voter_without_a_data_directory_reports_it_at_startup() {
-    let without: Agent = Agent::spawn(&["-node=a", "-order-voters=a,b,c"]);
+    let without: Agent = Agent::spawn(&["-node=a", "-voters=a,b,c"]);
     without.wait_for("a is one of the voters, but has no data directory; set data_dir");
     let unordered: Agent = agent("e", None, &[]);
     assert!(thane(&unordered, &["topics", "create", "ledger", "-order=total"]).0);
@@ -156,7 +153,7 @@ fn a_voter_without_a_data_directory_reports_it_at_startup() {
         !is_done && printed.contains("total order is not available yet"),
         "{printed}"
     );
-    assert!(!thane(&unordered, &["order", "status"]).0);
+    assert!(!thane(&unordered, &["voters", "status"]).0);
 }
 
 #[test]
@@ -167,15 +164,15 @@ fn a_lost_quorum_is_reported_with_a_fix() {
     wait_for_status(&a, |status| {
         status["works"] == true && status["may_fail"] == 1
     });
-    let (is_done, all) = try_command(&a, &["order", "transfer", "d"]);
+    let (is_done, all) = try_command(&a, &["voters", "transfer", "d"]);
     assert!(!is_done && all.contains("d is no voter"), "{all}");
     for _ in 0..2 {
         for name in ["c", "b"] {
             assert_eq!(
-                thane(&a, &["order", "transfer", name]),
-                (true, format!("'{name}' leads.\n"))
+                thane(&a, &["voters", "transfer", name]),
+                (true, format!("Transferred leadership to '{name}'.\n"))
             );
-            let (_, status) = thane(&a, &["order", "status", "-format=json"]);
+            let (_, status) = thane(&a, &["voters", "status", "-format=json"]);
             assert_eq!(
                 state(&serde_json::from_str(&status).unwrap(), name),
                 Some("leads"),
@@ -183,7 +180,7 @@ fn a_lost_quorum_is_reported_with_a_fix() {
             );
         }
     }
-    assert!(thane(&a, &["order", "transfer", "a"]).0);
+    assert!(thane(&a, &["voters", "transfer", "a"]).0);
     for mut agent in [b, c] {
         agent.kill();
     }
@@ -193,7 +190,7 @@ fn a_lost_quorum_is_reported_with_a_fix() {
                 .as_array()
                 .is_some_and(|missing| missing.len() == 2)
     });
-    let (is_well, all) = wait_for_output(&a, &["order", "status"], "b has been unreachable for");
+    let (is_well, all) = wait_for_output(&a, &["voters", "status"], "b has been unreachable for");
     assert!(!is_well, "{all}");
     assert!(
         all.contains("1 of 3 voters are available, and a quorum requires 2"),
@@ -219,7 +216,7 @@ fn unknown_voter_names_are_reported() {
     let folders = Folders::new();
     let flags = |name: &str| {
         [
-            "-order-voters=A,b:7946,c".to_owned(),
+            "-voters=A,b:7946,c".to_owned(),
             format!("-data-dir={}", folders.of(name)),
         ]
     };
@@ -230,7 +227,7 @@ fn unknown_voter_names_are_reported() {
     let [b, _c] = ["b", "c"].map(|name| start(name, Some(&a)));
     let wanted = "\"A\" (did you mean \"a\"?), \"b:7946\" (did you mean \"b\"?), but no member has \
                   such a name";
-    let (is_done, _) = wait_for_output(&b, &["order", "status"], wanted);
+    let (is_done, _) = wait_for_output(&b, &["voters", "status"], wanted);
     assert!(!is_done);
     assert!(try_command(&b, &["topics", "create", "ledger", "-order=total"]).0);
     let (is_done, all) = try_command(&b, &["publish", "ledger", "one"]);
@@ -262,7 +259,7 @@ fn messages_get_their_place_while_another_voter_is_elected() {
         )
         .0
     );
-    let (_, status) = thane(&d, &["order", "status", "-format=json"]);
+    let (_, status) = thane(&d, &["voters", "status", "-format=json"]);
     let status: Value = serde_json::from_str(&status).unwrap();
     for number in 0..12 {
         if number == 4 {
@@ -312,10 +309,10 @@ fn a_recovery_above_a_backups_revision_keeps_fencing_tokens_short() {
 fn recover_lost_disk(above: &str) -> u64 {
     let folders = Folders::new();
     let data_dir = format!("-data-dir={}", folders.of("a"));
-    let flags = ["-order-voters=a", &data_dir];
+    let flags = ["-voters=a", &data_dir];
     let voter = |seed: Option<&Agent>| agent("a", seed, &flags);
     let mut a = voter(None);
-    let b = agent("b", Some(&a), &["-order-voters=a"]);
+    let b = agent("b", Some(&a), &["-voters=a"]);
     wait_for_status(&b, |status| status["works"] == true);
     assert!(thane(&b, &["topics", "create", "ledger", "-order=total"]).0);
     for number in ["one", "two"] {
@@ -337,7 +334,7 @@ fn recover_lost_disk(above: &str) -> u64 {
         let publish = ["publish", "ledger", "three"];
         let (is_done, all) = wait_for_output(agent, &publish, "-above=2000000");
         assert!(!is_done && all.contains(lost), "{all}");
-        assert!(!try_command(agent, &["order", "status"]).0);
+        assert!(!try_command(agent, &["voters", "status"]).0);
         assert!(try_command(agent, &["doctor"]).1.contains(lost));
     }
     assert_eq!(
@@ -358,7 +355,7 @@ fn recover_lost_disk(above: &str) -> u64 {
 
     a.kill();
     let folder = folders.of("a");
-    let (is_done, all) = try_command(&b, &["order", "recover", "-node=a", above, &folder]);
+    let (is_done, all) = try_command(&b, &["voters", "recover", "-node=a", above, &folder]);
     assert!(
         is_done && all.contains("thane topics trust \"(order)\""),
         "{all}"
@@ -398,7 +395,7 @@ fn recover_lost_disk(above: &str) -> u64 {
         Ok(())
     });
     assert!(
-        !try_command(&a, &["order", "recover", "-node=a", "-above=7", &folder]).0,
+        !try_command(&a, &["voters", "recover", "-node=a", "-above=7", &folder]).0,
         "total order is available now"
     );
     let (_, fence) = thane(
@@ -463,15 +460,11 @@ fn a_voter_that_has_lost_its_name_is_not_recovered() {
 fn a_recovery_under_another_name_must_be_deliberate() {
     let folders = Folders::new();
     let folder = folders.of("a");
-    let mut a = agent(
-        "a",
-        None,
-        &["-order-voters=a", &format!("-data-dir={folder}")],
-    );
-    let b = agent("b", Some(&a), &["-order-voters=a"]);
+    let mut a = agent("a", None, &["-voters=a", &format!("-data-dir={folder}")]);
+    let b = agent("b", Some(&a), &["-voters=a"]);
     wait_for_status(&a, |status| status["works"] == true);
     let recover =
-        |flags: &[&str]| try_command(&b, &[&["order", "recover", &folder], flags].concat());
+        |flags: &[&str]| try_command(&b, &[&["voters", "recover", &folder], flags].concat());
     assert!(recover(&["-look"]).1.contains("stop that agent"));
     a.kill();
 

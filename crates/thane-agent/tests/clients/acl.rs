@@ -45,7 +45,7 @@ impl<'a> Enforcing<'a> {
             "operator_public_keys": [public_key.trim()],
             "data_dir": folder.path().join("data"),
             "audit_log": folder.path().join("audit.log"),
-            "order_voters": ["a"],
+            "voters": ["a"],
             "http_kv": "order",
         });
         let flag = format!(

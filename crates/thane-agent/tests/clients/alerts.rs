@@ -36,7 +36,7 @@ fn promtool_accepts_the_alert_rules_and_the_metrics() {
 
     let folder = Folder::new("promtool");
     let data = format!("-data-dir={}/data", folder.path().display());
-    let agent = Agent::start(141, &["-node=a", "-order-voters=a", &data]);
+    let agent = Agent::start(141, &["-node=a", "-voters=a", &data]);
     let metrics = wait_for("the metrics of a leader", || {
         let (_, metrics) = get(&agent.http(), "", "/metrics").unwrap_or_default();
         if metrics.contains("thane_raft_is_leader{group=\"0\"} 1\n") {

@@ -321,7 +321,7 @@ fn watches(consul: &Consul, folder: &Folder) {
 /// Starts a voter and a partial agent, on two consecutive addresses.
 fn voter_and_partial_agent(last: u8, folder: &Folder) -> [Agent; 2] {
     let start = |last, flags: &[&str]| {
-        let common = ["-order-voters=a", "-http-kv=order"];
+        let common = ["-voters=a", "-http-kv=order"];
         Agent::start(last, &[flags, &common].concat())
     };
     let data = format!("-data-dir={}", folder.path().join("data").display());

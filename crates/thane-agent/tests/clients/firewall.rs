@@ -49,7 +49,7 @@ impl Network {
                 &format!("-retry-join={}", own_host(FIRST_HOST)),
                 "-retry-interval=1s",
                 "-profile=lan",
-                "-order-voters=a,b,c",
+                "-voters=a,b,c",
                 "-http-kv=order",
                 // The non-voters are partial, as in a cluster from `thane init`.
                 "-keep-prefix=unused/",
@@ -88,7 +88,7 @@ impl Network {
         run(Command::new("nft").arg(script));
         wait_for("the cut to take effect", || {
             let status = thane(
-                &["order", "status"],
+                &["voters", "status"],
                 &self.agents[(voter + 1) % VOTERS].env(),
             )
             .stdout;
@@ -115,8 +115,8 @@ impl Network {
             });
         }
         wait_for("a leader with two followers", || {
-            let status = thane(&["order", "status"], &self.agents[0].env()).stdout;
-            if status.matches("follows").count() == VOTERS - 1 {
+            let status = thane(&["voters", "status"], &self.agents[0].env()).stdout;
+            if status.matches(" follower ").count() == VOTERS - 1 {
                 Ok(())
             } else {
                 Err(status)

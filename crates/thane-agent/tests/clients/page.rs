@@ -282,7 +282,7 @@ fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
     let axe = std::fs::read_to_string(axe.join("axe_playwright_python/axe.min.js")).unwrap();
     let folder = Folder::new("locks-view");
     let data = format!("-data-dir={}/data", folder.path().display());
-    let voter = Agent::start(142, &["-node=voter", "-order-voters=voter", &data]);
+    let voter = Agent::start(142, &["-node=voter", "-voters=voter", &data]);
     let viewer = Agent::start(
         143,
         &["-node=viewer", &format!("-retry-join={}", voter.host)],

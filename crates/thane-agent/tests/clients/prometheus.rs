@@ -261,7 +261,7 @@ fn every_query_of_the_dashboard_returns_data() {
     let folder = Folder::new("dashboard");
     let agents = [(136, "a"), (137, "b")].map(|(last, name)| {
         let flags = [
-            "-order-voters=a,b",
+            "-voters=a,b",
             "-http-kv=order",
             "-metrics-service-names",
             &format!("-node={name}"),

@@ -114,7 +114,7 @@ fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
 /// Returns the valid tokens that have a policy.
 fn users<'a>(parsed: &Parsed, known: &'a Snapshot, name: &str) -> Result<Vec<&'a Token>, Failure> {
     // Either clock may be ahead, so a token counts as expired only if both agree.
-    let agent_time = super::token_clock(parsed)?.unwrap_or(SystemTime::UNIX_EPOCH);
+    let agent_time = super::token_clock(parsed)?;
     let now = agent_time.min(SystemTime::now());
     let tokens = known.tokens().map(AsRef::as_ref);
     let valid = tokens.filter(|token: &&Token| !token.is_expired(now));

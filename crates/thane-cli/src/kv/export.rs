@@ -6,14 +6,11 @@ use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_wire::rpc::{ExportKeys, ExportPage, ExportedKey, KeyEntry};
 
-use super::space::{Keys, is_unsupported};
-use super::{SHARED, STALE, for_each_page, the_prefix, with_space, with_stale};
+use super::space::Keys;
+use super::{SHARED, STALE, the_prefix, with_space, with_stale};
 use crate::connection::{OrFailed as _, cell, with_connection};
 use crate::encoding::as_json_line;
 use crate::fan_out::with_cell;
-
-const NOT_ATOMIC: &str =
-    "Warning: this export was read in pages while clients could write, so it is not atomic.";
 
 pub(super) fn flags() -> FlagSet {
     with_stale(with_cell(with_space(with_connection(FlagSet::new(
@@ -45,12 +42,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         is_stale: parsed[STALE],
     };
     let client = &mut keys.client;
-    let mut page = match client.call(&request) {
-        Err(error) if is_unsupported(parsed, &error) => {
-            return export_from_earlier_release(parsed, output);
-        }
-        first => first.or_failed("reading keys")?,
-    };
+    let mut page = client.call(&request).or_failed("reading keys")?;
     // Another cell keeps no state between requests, so its pages may come from different moments.
     let first_revision = page.revision;
     let mut is_atomic = true;
@@ -71,9 +63,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             cell(parsed).is_none() || space == "consistent" && page.revision == first_revision;
     }
     if !is_atomic {
-        complain(&format!(
-            "{NOT_ATOMIC} For an atomic export, connect to an agent of that cell.\n"
-        ));
+        complain(
+            "Warning: this export was read in pages while clients could write, so it is not atomic. \
+             For an atomic export, connect to an agent of that cell.\n",
+        );
     }
     if page.is_stale {
         complain(
@@ -104,20 +97,6 @@ fn omission(space: &str, page: &ExportPage) -> Option<&'static str> {
         ),
         _ => None,
     }
-}
-
-fn export_from_earlier_release(parsed: &Parsed, output: &mut Output) -> CommandResult {
-    // An agent closes the connection after a command that it does not know.
-    for_each_page(
-        &mut Keys::connect(parsed, "reading keys")?,
-        the_prefix(parsed)?,
-        |entries| write(parsed, entries.iter().map(|entry| (entry, 0)), output),
-    )?;
-    complain(&format!(
-        "{NOT_ATOMIC} It may also omit flags and the keys behind /v1/kv. Upgrade the agent for \
-         complete exports.\n"
-    ));
-    Ok(())
 }
 
 fn write<'a>(

@@ -18,7 +18,7 @@ use thane_wire::rpc::{EditAction, ImportConsistentKeys, ImportedKey, KeyEdit};
 
 use self::consul_export::ConsulKey;
 pub use self::consul_export::consul_value;
-use super::space::{Keys, chosen, is_unsupported};
+use super::space::{Keys, chosen};
 use super::{consistent, consul_space, with_space};
 use crate::connection::{connect, with_connection};
 use crate::fan_out::with_cell;
@@ -252,10 +252,8 @@ impl Import {
     /// Whether Consul clients of this agent use the consistent keys. `key` is a key that the caller
     /// may write.
     fn is_consistent_served(&self, key: &str) -> Result<bool, Failure> {
-        // An earlier release closes the connection after a command that it does not know.
         match consul_space(&mut connect(&self.parsed)?, key) {
             Ok(space) => Ok(space == Some(KeySpace::Consistent)),
-            Err(error) if is_unsupported(&self.parsed, &error) => Ok(false),
             Err(error) => Err(Failure::with_hint(
                 format!(
                     "Cannot find out which keys the agent serves at /v1/kv: {error}. \
@@ -331,8 +329,7 @@ impl Import {
             Ok(()) => return Ok(()),
             // Requests are atomic. Sending the lines one by one shows which of them the agent
             // rejects.
-            Err(error @ RpcError::Agent(_))
-                if error.code() != Some(thane::ErrorCode::UnsupportedCommand) => {}
+            Err(RpcError::Agent(_)) => {}
             Err(error) => return Err(self.unit.refused(first.line, &error)),
         }
         for edits in waiting.chunk_by(|one, other| one.line == other.line) {
@@ -343,7 +340,7 @@ impl Import {
     }
 
     fn send(&mut self, batch: &[Waiting]) -> Result<(), RpcError> {
-        // Earlier releases do not support this command, so use it only when necessary.
+        // Ordinary writes carry no flags.
         if self.keys.is_consistent() && batch.iter().any(|waiting| waiting.flags > 0) {
             let key = |Waiting { edit, flags, .. }: &Waiting| ImportedKey {
                 key: edit.key.clone(),

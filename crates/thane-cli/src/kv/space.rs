@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use thane::{ErrorCode, ErrorKind};
+use thane::ErrorKind;
 use thane_api::client::{Client, RpcError};
 use thane_api::key_space::KeySpace;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, complain};
 use thane_wire::rpc::{
-    FindKeys, KeyEdit, KeyEntry, KeySpaces, KeyUpdates, ReadKeySpaces, ReadKeys, RpcCommand,
-    Shared, WatchConsistentKeys, WatchKeys, WriteKeys,
+    FindKeys, KeyEdit, KeyEntry, KeyUpdates, ReadKeySpaces, ReadKeys, RpcCommand, Shared,
+    WatchConsistentKeys, WatchKeys, WriteKeys,
 };
 
 use super::{SHARED, STALE, consistent};
@@ -59,12 +59,6 @@ pub(super) fn chosen(parsed: &Parsed) -> Result<Option<KeySpace>, Failure> {
     }
 }
 
-/// When another cell receives an unknown command, it rejects it without a specific error code.
-pub(crate) fn is_unsupported(parsed: &Parsed, error: &RpcError) -> bool {
-    let is_invalid = matches!(error, RpcError::Agent(error) if error.kind() == ErrorKind::Invalid);
-    error.code() == Some(ErrorCode::UnsupportedCommand) || is_invalid && cell(parsed).is_some()
-}
-
 /// A connection to the keys of one space.
 #[derive(Debug)]
 pub(crate) struct Keys {
@@ -75,8 +69,6 @@ pub(crate) struct Keys {
     /// Whether the store is only the default, and `/v1/kv` serves the consistent keys.
     pub(super) is_hidden_from_http: bool,
     parsed: Parsed,
-    /// Whether the agent is known to be too old to have a default key space.
-    is_old: bool,
 }
 
 impl Keys {
@@ -101,7 +93,7 @@ impl Keys {
         let mut keys = Self::in_space(parsed, chosen.unwrap_or(KeySpace::Store))?;
         prepare(&mut keys.client);
         if chosen.is_none() {
-            let spaces = keys.spaces().or_failed(what)?;
+            let spaces = keys.client.call(&ReadKeySpaces).or_failed(what)?;
             keys.space = KeySpace::named(&spaces.default).unwrap_or(KeySpace::Store);
             keys.is_hidden_from_http =
                 !keys.is_consistent() && spaces.consul == KeySpace::Consistent.name();
@@ -118,46 +110,11 @@ impl Keys {
             is_stale,
             is_hidden_from_http: false,
             parsed: parsed.clone(),
-            is_old: false,
         })
     }
 
     pub(super) fn is_consistent(&self) -> bool {
         self.space == KeySpace::Consistent
-    }
-
-    /// Returns the agent's default key spaces. The names are empty if the agent is too old to
-    /// report them.
-    pub(super) fn spaces(&mut self) -> Result<KeySpaces, RpcError> {
-        self.call_if_known(&ReadKeySpaces)
-    }
-
-    /// Sends a command that earlier releases do not know, and returns the default response for
-    /// them.
-    fn call_if_known<C: RpcCommand>(&mut self, command: &C) -> Result<C::Answer, RpcError> {
-        let response = if self.is_old {
-            None
-        } else {
-            self.try_call(command)?
-        };
-        self.is_old = response.is_none();
-        Ok(response.unwrap_or_default())
-    }
-
-    /// Sends a command, and returns `None` if the agent does not know it.
-    pub(crate) fn try_call<C: RpcCommand>(
-        &mut self,
-        command: &C,
-    ) -> Result<Option<C::Answer>, RpcError> {
-        match self.client.call(command) {
-            Err(error) if is_unsupported(&self.parsed, &error) => {
-                // An agent closes the connection after a command that it does not know.
-                self.client =
-                    connection::try_connect(&self.parsed).map_err(|_refused| RpcError::Closed)?;
-                Ok(None)
-            }
-            response => response.map(Some),
-        }
     }
 
     /// Sends a command to the store, or with `-shared` to the store that all cells share.
@@ -263,7 +220,7 @@ impl Keys {
             is_whole,
         };
         let is_found = !self.parsed[SHARED]
-            && match self.call_if_known(&find) {
+            && match self.client.call(&find) {
                 Err(RpcError::Agent(error))
                     if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Disabled) =>
                 {

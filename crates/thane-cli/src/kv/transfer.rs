@@ -13,7 +13,8 @@ use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_wire::rpc::{
-    Diagnose, ExportKeys, ExportedKey, KeyValue, ReadConsistentKeys, ReplaceKeys, ReplacedKey,
+    Diagnose, ExportKeys, ExportedKey, KeyValue, ReadConsistentKeys, ReadKeySpaces, ReplaceKeys,
+    ReplacedKey,
 };
 
 use super::consistent::BATCH_MAX;
@@ -57,10 +58,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let prefix = the_prefix(parsed)?;
     let mut keys = Keys::in_space(parsed, from)?;
     let unread = |error| failed("reading keys", &error);
-    let spaces = keys.spaces().map_err(unread)?;
+    let spaces = keys.client.call(&ReadKeySpaces).map_err(unread)?;
     let client = &mut keys.client;
-    let is_served_here = [&spaces.default, &spaces.consul].contains(&&from.name().to_owned())
-        || spaces.default.is_empty();
+    let is_served_here = [&spaces.default, &spaces.consul].contains(&&from.name().to_owned());
     if is_served_here && !parsed[COPY] {
         return Err(Failure::with_hint(
             format!(

@@ -249,7 +249,7 @@ impl Claim {
             return;
         }
         match result {
-            Ok(reply) => self.succeeded(&request, reply, sent, now),
+            Ok(reply) => self.succeeded(reply, sent, now),
             Err(error) if error.code() == Some(ErrorCode::UnknownSession) => {
                 self.session_ended(now);
             }
@@ -257,7 +257,7 @@ impl Claim {
         }
     }
 
-    fn succeeded(&mut self, request: &Request, reply: Reply, sent: Instant, now: Instant) {
+    fn succeeded(&mut self, reply: Reply, sent: Instant, now: Instant) {
         self.problem = None;
         let renew_at = Some(sent + self.renewal_interval());
         match (reply, &mut self.session) {
@@ -280,11 +280,6 @@ impl Claim {
                 if session.fence.is_some_and(is_lost) {
                     self.lock_lost(now);
                 }
-            }
-            // An agent of an earlier release does not report the locks.
-            (Reply::Done, Some(session)) if matches!(request, Request::Renew(_)) => {
-                session.renewed = sent;
-                session.renew_at = renew_at;
             }
             (Reply::Lock(LockTaken { fence: 0, holder }), _) => {
                 self.step_at = Some(now);

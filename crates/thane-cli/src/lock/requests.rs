@@ -1,7 +1,6 @@
 //! Sends the requests of a [`Claim`](super::Claim) to the agent, each on its own thread. The agent
 //! may restart at any time.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -16,7 +15,6 @@ use thane_wire::rpc::{ChangeSession, ReadConsistentKeys, RenewSession, SessionCh
 use super::claim::{Reply, Request, Response};
 use super::{Event, lease_time};
 use crate::connection::{RPC_ADDR, cell, try_connect, unconnected};
-use crate::kv::space::is_unsupported;
 
 pub(super) struct Requests {
     shared: Arc<Shared>,
@@ -29,8 +27,6 @@ struct Shared {
     /// Describes this process. The description is stored with the lock.
     holder: String,
     idle: Mutex<Vec<Client>>,
-    /// Whether the agent runs a release whose renewals do not report the session's locks.
-    is_agent_old: AtomicBool,
     events: Sender<Event>,
 }
 
@@ -41,7 +37,6 @@ impl Requests {
             name: name.to_owned(),
             holder,
             idle: Mutex::default(),
-            is_agent_old: AtomicBool::new(false),
             events,
         };
         Self {
@@ -58,10 +53,6 @@ impl Requests {
         let sent = lease_time();
         let started = thread::Builder::new().spawn(move || {
             let idle = lock(&shared.idle).pop();
-            if idle.as_ref().is_some_and(|client| !client.is_open()) {
-                // The agent has restarted, perhaps with a newer release.
-                shared.is_agent_old.store(false, Ordering::Relaxed);
-            }
             let open = idle.filter(Client::is_open);
             let address = &shared.parsed[RPC_ADDR];
             let result = match open.map_or_else(|| try_connect(&shared.parsed), Ok) {
@@ -136,22 +127,11 @@ impl Shared {
     }
 
     fn renew(&self, client: &mut Client, session: &str) -> Result<Reply, RpcError> {
-        if !self.is_agent_old.load(Ordering::Relaxed) {
-            match client.call(&RenewSession::new(session)) {
-                Err(error) if is_unsupported(&self.parsed, &error) => {}
-                renewed => {
-                    return renewed.map(|renewed| Reply::Renewed {
-                        revision: renewed.revision,
-                        fence: renewed.locks.get(&*lock_key(&self.name)).copied(),
-                    });
-                }
-            }
-            self.is_agent_old.store(true, Ordering::Relaxed);
-            // An agent closes the connection after a command that it does not know.
-            *client = try_connect(&self.parsed).map_err(connection_error)?;
-        }
-        let renewed = client.call(&ChangeSession::new(SessionChange::Renew, session));
-        renewed.map(|_id| Reply::Done)
+        let renewed = client.call(&RenewSession::new(session))?;
+        Ok(Reply::Renewed {
+            revision: renewed.revision,
+            fence: renewed.locks.get(&*lock_key(&self.name)).copied(),
+        })
     }
 
     /// Checks the agent's replica, which costs the voters nothing. The replica may be behind, so a
@@ -159,7 +139,7 @@ impl Shared {
     fn verify(&self, client: &mut Client, session: &str) -> Result<Reply, RpcError> {
         // In another cell, these reads would cost a metered line many times as much as the renewals,
         // which report a loss too.
-        if cell(&self.parsed).is_some() && !self.is_agent_old.load(Ordering::Relaxed) {
+        if cell(&self.parsed).is_some() {
             return Ok(Reply::Done);
         }
         for is_stale in [true, false] {

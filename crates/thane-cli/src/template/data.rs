@@ -339,12 +339,10 @@ fn list(keys: &mut Keys, name: &str, tag: Option<&String>) -> Result<Vec<Service
         return Ok(all);
     }
     // The instances with this tag may be merely unreachable, which only the agent knows.
-    Ok(keys
-        .try_call(&ListTagged {
-            name: name.to_owned(),
-            tag: tag.clone(),
-        })?
-        .unwrap_or(all))
+    keys.client.call(&ListTagged {
+        name: name.to_owned(),
+        tag: tag.clone(),
+    })
 }
 
 fn services(session: &mut Session) -> Result<Value, Error> {

@@ -168,8 +168,7 @@ fn follow_keys(
         request.keys.clear();
         request.prefixes = vec![prefix.clone()];
     }
-    // An older agent watches the common prefix instead.
-    let mut watch = keys.try_call(&request)?.map_or(0, |started| started.watch);
+    let mut watch = keys.client.call(&request)?.watch;
     // A key may have changed since it was read.
     notify(sender);
     while *lock(read) == selected {

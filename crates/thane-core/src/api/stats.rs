@@ -235,12 +235,6 @@ counters! {
     kv_conflicts_dropped,
     /// Writes from other members rejected because the store is far over its capacity.
     kv_refused,
-    /// Deprecated, and always 0: the store evicts no writers.
-    kv_writers_given_up,
-    /// Deprecated, and always 0: the store forgets no writers.
-    kv_writers_forgotten,
-    /// Deprecated, and always 0: the store folds no counters.
-    kv_parts_folded,
     /// Store writes that were set aside, because Thane 0.1.1 did not record whether they were
     /// deleted.
     kv_writes_outdated,

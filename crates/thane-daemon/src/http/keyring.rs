@@ -36,10 +36,10 @@ pub(super) fn routes(api: &mut Routes) {
         "Make an installed key the primary key",
         make_primary,
     )
-    .rpc("use-key force-key-change check-key-change")
+    .rpc("use-key check-key-change")
     .with(guarded_change);
     api.delete("/keyring", "Remove an encryption key", remove)
-        .rpc("remove-key force-key-change check-key-change")
+        .rpc("remove-key check-key-change")
         .with(guarded_change);
 
     api.group(

@@ -9,7 +9,7 @@ use thane::{
 };
 use thane_term::format::some_of;
 use thane_wire::legacy_errors::is_empty_keyring;
-use thane_wire::rpc::{CheckKeyChange, ForceKeyChange, KeyReply};
+use thane_wire::rpc::{CheckKeyChange, KeyReply};
 use tracing::{info, warn};
 
 use super::{Agent, Context, Operation, View, members};
@@ -113,21 +113,6 @@ impl KeyOutcome {
             .map(|(member, message)| format!("; {member}: {message}"));
         let message = format!("{error}{}", details.collect::<String>());
         Err(error.with_message(message))
-    }
-}
-
-impl Operation for ForceKeyChange {
-    type Output = u64;
-    const VIEW: View = View::Cluster;
-    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Keyring, Level::Write));
-
-    async fn run(self, cx: Context<'_>) -> Result<u64, Error> {
-        let request = if self.is_removal {
-            KeyRequest::Remove(&self.key)
-        } else {
-            KeyRequest::Use(&self.key)
-        };
-        Ok(request.run(cx).await?.into_result()?.nodes)
     }
 }
 

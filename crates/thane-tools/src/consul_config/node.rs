@@ -123,12 +123,12 @@ impl Translation<'_> {
                                servers. Pass the node names of all servers, as 'consul operator \
                                raft list-peers' shows them: -voters=a,b,c.";
                 self.report.require(message);
-                self.explain(SERVER, Outcome::Translated, "order_voters, from -voters");
+                self.explain(SERVER, Outcome::Translated, "voters, from -voters");
             } else {
                 self.explain(
                     SERVER,
                     Outcome::NotNeeded,
-                    "An agent is a voter only if order_voters names it.",
+                    "An agent is a voter only if voters names it.",
                 );
                 self.report.warn(
                     "Pass the names of the servers as -voters=a,b,c, so that this agent can report \
@@ -153,7 +153,7 @@ impl Translation<'_> {
             // Otherwise a change of the host name would silently remove a voter.
             self.set("node_name", name, &[]);
         }
-        self.set("order_voters", voters, SERVER);
+        self.set("voters", voters, SERVER);
         Ok(())
     }
 

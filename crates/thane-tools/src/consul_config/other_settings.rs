@@ -169,7 +169,7 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     (
         NotNeeded,
         "non_voting_server read_replica",
-        "Every agent serves reads, and only the agents in order_voters vote.",
+        "Every agent serves reads, and only the agents in voters vote.",
     ),
     (
         NotNeeded,

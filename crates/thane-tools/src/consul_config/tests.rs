@@ -85,7 +85,7 @@ fn a_typical_server_is_translated_and_every_setting_is_reported() {
     };
     let migration = try_translate(&[("config.json", config.to_string())], &options).unwrap();
     let expected = json!({
-        "node_name": "s1", "datacenter": "eu", "domain": "consul", "order_voters": ["s1", "s2", "s3"], "kv": "consistent",
+        "node_name": "s1", "datacenter": "eu", "domain": "consul", "voters": ["s1", "s2", "s3"], "kv": "consistent",
         "dns_omit_truncation": true, "dns_small_udp_address_limit": 3,
         "data_dir": "/nowhere/thane/data", "snapshot_path": "/nowhere/thane/data/members.snapshot", "log_level": "WARN",
         "tags": {"rack": "r1"}, "bind": "10.0.0.1:7946", "advertise": "10.0.0.1:7946",

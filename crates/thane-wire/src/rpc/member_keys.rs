@@ -3,16 +3,6 @@
 
 use crate::wire::wire;
 
-/// Like `use-key` or `remove-key`, but also succeeds while members are down. The response is the
-/// number of live members.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ForceKeyChange {
-    /// The gossip key in base64.
-    pub key: String,
-    /// Whether to remove the key, instead of making it the primary key.
-    pub is_removal: bool,
-}
-
 /// Lists the keys with which members sign messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberKeys;
@@ -59,7 +49,6 @@ pub struct MemberKey {
 pub struct CheckKeyChange;
 
 wire! {
-    map ForceKeyChange { key: "Key", is_removal: "Remove" }
     map TrustMemberKey { key: "Key", member: "Member" }
     map DistrustMemberKey { key: "Key", member: "Member" }
     map MemberKey { key: "Key", made: "Made", member: "Member", trust: "Trust" }

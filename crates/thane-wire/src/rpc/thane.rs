@@ -24,8 +24,7 @@ use super::kv::{
 };
 use super::leave::ForceNextLeave;
 use super::member_keys::{
-    CheckKeyChange, DistrustMemberKey, ForceKeyChange, MemberKey, MemberKeys, RenewMemberKey,
-    TrustMemberKey,
+    CheckKeyChange, DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey,
 };
 use super::migration::{MigratedEntry, ReadMigrated, ReplaceKeys, WriteMigrated};
 use super::operator::{
@@ -297,7 +296,6 @@ commands! {
     "replace-keys"        ReplaceKeys       -> (), Long;
     "migration-read"      ReadMigrated      -> Vec<MigratedEntry> as "Entries", Long;
     "migration-write"     WriteMigrated     -> (), Endless;
-    "force-key-change"    ForceKeyChange    -> u64 as "NumNodes", Endless;
     "backup-save"         SaveBackup        -> BackupPart, Endless;
     "backup-upload"       UploadBackup      -> (), Long;
     "backup-restore"      RestoreBackup     -> RestoreStatus, Endless;

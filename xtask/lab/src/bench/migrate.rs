@@ -180,7 +180,7 @@ impl Lab {
     ) -> Result<T> {
         let ip = self.place.ip(number);
         let flags = [
-            "-order-voters=a",
+            "-voters=a",
             "-http-kv=order",
             &format!("-rpc-addr={ip}:7373"),
             &format!("-http-addr={ip}:{PORT}"),

@@ -55,7 +55,7 @@ impl Site {
         let config = json!({
             "rpc_auth": TOKEN,
             "acl": true,
-            "order_voters": VOTERS,
+            "voters": VOTERS,
             "retry_join": (0..3).map(|voter| address(voter).to_string()).collect::<Vec<_>>(),
             "retry_interval": "1s",
             "reconnect_timeout": "10s",

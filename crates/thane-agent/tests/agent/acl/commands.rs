@@ -86,8 +86,8 @@ fn each_command_needs_only_its_own_rule() {
         ),
         (
             r#"operator = "read""#,
-            &["order status", "explain a", "ui -print"],
-            &["force-leave b", "order remove a", "acl list"],
+            &["voters status", "explain a", "ui -print"],
+            &["force-leave b", "voters remove a", "acl list"],
         ),
         (
             r#"acl = "read""#,

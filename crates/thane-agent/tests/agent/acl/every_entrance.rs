@@ -98,7 +98,7 @@ impl<'a> Fixture<'a> {
         let agent = operator.start(
             SECRET,
             host,
-            &json!({ "cell": "eu", "order_voters": [SECRET], "http_kv": "order" }),
+            &json!({ "cell": "eu", "voters": [SECRET], "http_kv": "order" }),
         );
         wait_until("a leader", || {
             agent.http(ROOT, "PUT kv/canary x").status == 200

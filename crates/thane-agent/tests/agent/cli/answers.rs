@@ -382,10 +382,8 @@ fn the_agents_clock_decides_which_tokens_are_listed_as_expired() {
 
     let now = SystemTime::now();
     for (case, created, agent_time, is_expired) in [
-        ("client ahead", now - DAY, Some(now - DAY), false),
-        ("client behind", now, Some(now + DAY), true),
-        ("older agent, old token", now - DAY, None, true),
-        ("older agent, new token", now, None, false),
+        ("client ahead", now - DAY, now - DAY, false),
+        ("client behind", now, now + DAY, true),
     ] {
         let record = key.create_token(&known, &token, created).unwrap();
         let page = OperatorRecordPage {
@@ -393,18 +391,16 @@ fn the_agents_clock_decides_which_tokens_are_listed_as_expired() {
             records: vec![record.as_bytes().to_vec()],
             ..OperatorRecordPage::default()
         };
-        let address = agent("", move |seq, request| {
-            match (request.command().name(), agent_time) {
-                ("operator-records", _) => Reply::to::<ListOperatorRecords>(seq, &page),
-                ("token-clock", Some(time)) => {
-                    let elapsed = time.duration_since(UNIX_EPOCH).unwrap();
-                    Reply::to::<ReadTokenClock>(seq, &(elapsed.as_millis() as u64))
-                }
-                _ => Reply {
-                    hangs_up: true,
-                    ..Reply::new(seq, "Unsupported command", None)
-                },
+        let address = agent("", move |seq, request| match request.command().name() {
+            "operator-records" => Reply::to::<ListOperatorRecords>(seq, &page),
+            "token-clock" => {
+                let elapsed = agent_time.duration_since(UNIX_EPOCH).unwrap();
+                Reply::to::<ReadTokenClock>(seq, &(elapsed.as_millis() as u64))
             }
+            _ => Reply {
+                hangs_up: true,
+                ..Reply::new(seq, "Unsupported command", None)
+            },
         });
 
         let listed = ask(&address, &["acl", "list"]);

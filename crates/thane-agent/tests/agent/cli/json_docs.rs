@@ -200,7 +200,7 @@ fn examples_are_what_the_commands_print() {
         "127.0.0.1",
         &[
             "-services",
-            "-order-voters=a",
+            "-voters=a",
             &format!("-data-dir={}", data.path().join("a").display()),
         ],
     );
@@ -268,8 +268,7 @@ fn every_command_with_the_flag_has_an_example() {
         .lines()
         .filter_map(|line| line.strip_prefix("    ")?.split(' ').next());
     let mut with_flag = 0;
-    // `order` is the older name of `voters`.
-    for command in commands.filter(|command| !["", "order"].contains(command)) {
+    for command in commands.filter(|command| !command.is_empty()) {
         if thane(&[command, "-h"], &BTreeMap::new())
             .stderr
             .contains(" -format=")

@@ -247,6 +247,10 @@ fn the_help_command_suggests_a_command_for_a_typo() {
             "Unknown command 'mebmers'\nDid you mean 'members'?\n",
         ),
         (
+            &["help", "order"],
+            "Unknown command 'order'\nDid you mean 'voters'?\n",
+        ),
+        (
             &["help", "kv", "ptu"],
             "Unknown command 'kv ptu'\nDid you mean 'kv put'?\n",
         ),
@@ -271,7 +275,7 @@ fn the_help_command_suggests_a_command_for_a_typo() {
 fn a_subcommand_reports_arguments_that_it_does_not_use() {
     let (_held, unreachable) = closed_address();
     let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), unreachable)]);
-    for [group, name] in [["kv", "status"], ["order", "status"], ["topics", "list"]] {
+    for [group, name] in [["kv", "status"], ["voters", "status"], ["topics", "list"]] {
         let plain = thane(&[group, name], &env);
         let extra = thane(&[group, name, "extra"], &env);
         assert_eq!(

@@ -11,7 +11,8 @@ use crate::support::fake_agent::{Reply, agent, ask};
 use crate::support::{Answer, program, thane};
 use tempfile::tempdir;
 use thane_wire::rpc::{
-    Message, Published, Request, ResponseBody, ThaneRequest, TopicPart, WriteKeys, Written,
+    KeySpaces, Message, Published, ReadKeySpaces, Request, ResponseBody, ThaneRequest, TopicPart,
+    WriteKeys, Written,
 };
 
 /// The writes that an agent received, as `TOPIC or KEY: PAYLOAD or VALUE`.
@@ -39,6 +40,13 @@ fn taking(reply: impl Fn(&str) -> Option<Reply> + Send + Sync + 'static) -> (Str
                     .map(|edit| (edit.key.clone(), edit.value.clone()))
                     .collect();
                 (given, ResponseBody::KeysWritten(Written::default()))
+            }
+            Request::Thane(ThaneRequest::ReadKeySpaces(_)) => {
+                let spaces = KeySpaces {
+                    default: "store".to_owned(),
+                    consul: String::new(),
+                };
+                return Reply::to::<ReadKeySpaces>(seq, &spaces);
             }
             _ => return Reply::new(seq, "Unsupported command", None),
         };
@@ -84,8 +92,8 @@ fn errors_are_not_printed_as_data() {
         "topics",
         "topics show t",
         "topics keys",
-        "order",
-        "order add m",
+        "voters",
+        "voters add m",
         "explain m",
         "doctor",
         "sim nowhere.toml",

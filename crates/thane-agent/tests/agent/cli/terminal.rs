@@ -11,7 +11,7 @@ use crate::support::terminal::OnTerminal;
 use thane::access::{Grant, Kind, NewToken, OperatorKey, Rules, Scope, Snapshot};
 use thane_wire::rpc::{
     KeyReply, ListOperatorRecords, Member, OperatorRecordPage, OrderStatus, OrderVoter,
-    QueryRecord, QueryRecordKind, Record, Request, ResponseBody,
+    QueryRecord, QueryRecordKind, ReadTokenClock, Record, Request, ResponseBody,
 };
 
 /// Runs a command on a terminal until it exits.
@@ -380,17 +380,17 @@ fn the_local_clock_cannot_waive_the_check_before_a_policy_is_deleted() {
         records: records.map(|it| it.unwrap().as_bytes().to_vec()).into(),
         ..OperatorRecordPage::default()
     };
-    let older_agent = agent("", move |seq, request| match request.command().name() {
-        "operator-records" => Reply::to::<ListOperatorRecords>(seq, &page),
-        _ => Reply {
-            hangs_up: true,
-            ..Reply::new(seq, "Unsupported command", None)
-        },
+    let address = agent("", move |seq, request| {
+        if request.command().name() == "operator-records" {
+            return Reply::to::<ListOperatorRecords>(seq, &page);
+        }
+        let elapsed = yesterday.duration_since(SystemTime::UNIX_EPOCH).unwrap();
+        Reply::to::<ReadTokenClock>(seq, &(elapsed.as_millis() as u64))
     });
 
     let variables = [("THANE_OPERATOR_KEY", file.path().to_str().unwrap())];
     let (exit_code, text) = shown(
-        &older_agent,
+        &address,
         200,
         &variables,
         &["acl", "policy", "delete", "limit"],

@@ -140,7 +140,7 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
     let voter = |last, name: &str, join: &[&str]| {
         let node = format!("-node={name}");
         let data = format!("-data-dir={}", folders.of(name));
-        Agent::with_http(last, &[&[&node, &data, "-order-voters=a,b"], join].concat())
+        Agent::with_http(last, &[&[&node, &data, "-voters=a,b"], join].concat())
     };
     let a = voter(32, "a", &[]);
     let mut b = voter(33, "b", &[&format!("-join={}", a.address("Bind addr"))]);
@@ -261,7 +261,7 @@ fn the_rpc_sends_kinds_only_to_clients_that_ask_for_them() {
 fn messages_keep_the_fragments_that_earlier_clients_search_for() {
     let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
-    let a = Agent::with_http(34, &["-node=a", "-cell=east", "-order-voters=a", &data]);
+    let a = Agent::with_http(34, &["-node=a", "-cell=east", "-voters=a", &data]);
     assert_eq!(a.ask("PUT", "topics/t", "").status, 200);
     a.until_ok("POST", "sessions");
     let long = "x".repeat(2000);

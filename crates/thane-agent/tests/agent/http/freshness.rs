@@ -14,7 +14,7 @@ impl Agent {
         let data = format!("-data-dir={}", folders.of("a"));
         let voter = Self::with_http(
             last,
-            &["-node=a", &bind, "-order-voters=a", "-http-kv=order", &data],
+            &["-node=a", &bind, "-voters=a", "-http-kv=order", &data],
         );
         voter.until_ok("GET", "consistent");
         voter

@@ -15,7 +15,7 @@ impl Agent {
             last,
             &[
                 "-node=a",
-                "-order-voters=a",
+                "-voters=a",
                 &format!("-data-dir={}", folders.of("a")),
             ],
         );
@@ -237,7 +237,7 @@ fn a_session_ends_when_its_check_fails_for_a_moment_also_after_a_restart() {
     let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
     let start = || {
-        let a = Agent::with_http(49, &["-node=a", "-order-voters=a", "-http-kv=order", &data]);
+        let a = Agent::with_http(49, &["-node=a", "-voters=a", "-http-kv=order", &data]);
         a.until_ok("GET", "consistent");
         a
     };

@@ -36,7 +36,7 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
         let flags = flags
             .iter()
             .map(String::as_str)
-            .chain(["-order-voters=a,b,c", "-http-kv=order"]);
+            .chain(["-voters=a,b,c", "-http-kv=order"]);
         voters.push(Agent::with_http(last, &flags.collect::<Vec<_>>()));
     }
     for voter in &voters {
@@ -95,10 +95,7 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
 fn an_index_that_was_never_issued_is_replaced_immediately() {
     let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
-    let a = Agent::with_http(
-        139,
-        &["-node=a", "-order-voters=a", "-http-kv=order", &data],
-    );
+    let a = Agent::with_http(139, &["-node=a", "-voters=a", "-http-kv=order", &data]);
     a.until_ok("GET", "consistent");
     assert_eq!(a.v1("PUT", "kv/color").status, 200);
     let index = a.v1("GET", "kv/color").json()[0]["ModifyIndex"]

@@ -56,7 +56,7 @@ fn a_lost_quorum_shows_in_the_metrics_in_doctor_and_in_the_web_ui() {
         ];
         Agent::with_http(
             last,
-            &[&[&*own[0], &*own[1], "-order-voters=a,b"], flags].concat(),
+            &[&[&*own[0], &*own[1], "-voters=a,b"], flags].concat(),
         )
     };
     let a = start(171, "a", &["-http-kv=order"]);
@@ -65,7 +65,7 @@ fn a_lost_quorum_shows_in_the_metrics_in_doctor_and_in_the_web_ui() {
     let mut b = start(172, "b", &[&join, "-http-kv=order"]);
     let client = start(173, "client", &[&join]);
     eventually(
-        || try_command(&a, &["order", "transfer", "a"]).0,
+        || try_command(&a, &["voters", "transfer", "a"]).0,
         |is_done| *is_done,
     );
     a.until_ok("GET", "consistent");

@@ -15,7 +15,7 @@ fn a_role_holds_in_other_cells() {
             "db",
             "db",
             None,
-            &format!("{} -order-voters=db -http-kv=order", flags("data", 184)),
+            &format!("{} -voters=db -http-kv=order", flags("data", 184)),
         );
         let [vault, web] = [("vault", 185), ("web", 186)]
             .map(|(name, host)| operator.enroll(name, name, Some(&db), &flags(name, host)));

@@ -218,7 +218,7 @@ fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
     let trust = |keys: &[&str]| {
         for name in ["db", "web", "thief"] {
             let settings = serde_json::json!({
-                "node_name": name, "identity": "required", "operator_public_keys": keys, "order_voters": ["db"],
+                "node_name": name, "identity": "required", "operator_public_keys": keys, "voters": ["db"],
                 "data_dir": operator.path(name), "join_token_file": operator.path(&format!("{name}.token")),
             });
             fs::write(operator.path(&format!("{name}.json")), settings.to_string()).unwrap();

@@ -90,10 +90,7 @@ fn expect(answer: &Answer, exit_code: i32, texts: &[&str]) {
 
 fn start_voter(last: u8, folder: &Folder) -> (Agent, Api) {
     let data = format!("-data-dir={}/data", folder.path().display());
-    let agent = Agent::start(
-        last,
-        &["-node=a", "-order-voters=a", "-http-kv=order", &data],
-    );
+    let agent = Agent::start(last, &["-node=a", "-voters=a", "-http-kv=order", &data]);
     let api = Api::new(agent.http(), "");
     api.wait_for_leader();
     (agent, api)

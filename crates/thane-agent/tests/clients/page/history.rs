@@ -17,7 +17,7 @@ const NIGHT: [&str; 5] = [POWER_CUT, FAILED_CHECK, DEPLOY, ELECTION, "restarted"
 fn start(folder: &Folder, index: u8) -> Agent {
     let name = NAMES[usize::from(index)];
     let flags = [
-        "-order-voters=web-1,web-2,web-3",
+        "-voters=web-1,web-2,web-3",
         "-http-kv=order",
         &format!("-node={name}"),
         &format!("-data-dir={}/{name}", folder.path().display()),

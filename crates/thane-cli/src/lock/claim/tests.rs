@@ -17,6 +17,13 @@ fn lock(fence: u64) -> Reply {
     })
 }
 
+fn renewed(fence: u64) -> Reply {
+    Reply::Renewed {
+        revision: fence,
+        fence: Some(fence),
+    }
+}
+
 fn outage() -> Error {
     Error::unavailable("no quorum")
 }
@@ -92,7 +99,7 @@ fn a_waiter_survives_an_outage_and_renews_before_it_starts() {
         "the lease may be about to expire"
     );
     assert!(matches!(
-        script.respond(renewal, Ok(Reply::Done)),
+        script.respond(renewal, Ok(renewed(7))),
         Some(Outcome::Acquired(7))
     ));
 }
@@ -108,7 +115,7 @@ fn a_waiter_renews_less_often_than_a_holder() {
     script.now += LEASE / 2;
     assert!(script.respond(take, Ok(lock(7))).is_none());
     assert!(matches!(
-        script.answer(Ok(Reply::Done)),
+        script.answer(Ok(renewed(7))),
         Some(Outcome::Acquired(7))
     ));
     assert_eq!(

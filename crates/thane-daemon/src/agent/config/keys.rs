@@ -323,8 +323,8 @@ keys! {
     VOTERS: List = "voters", flag(Storage, "voters") =>
         "Initial Raft voters, as a,b,c. Use the same list on all members. Voters require \
          -data-dir.";
-    ORDER_VOTERS: List = "order_voters", flag(Storage, "order-voters") =>
-        "Older name of -voters.";
+    ORDER_VOTERS: List = "order_voters" =>
+        "The name under which `thane migrate consul-config` has written `voters`.";
     ORDER_GROUPS: PositiveInt = "order_groups", flag(Storage, "order-groups") =>
         "Number of Raft groups (default 1). It cannot be changed later.";
     RECORD: Text = "record", flag(Diagnostics, "record") =>

@@ -3,7 +3,7 @@
 
 use thane_term::goflags::nearest;
 
-use super::keys::{Flag, Form, KEYS, Key};
+use super::keys::{Flag, Form, KEYS, Key, ORDER_VOTERS, VOTERS};
 
 /// Flags that name configuration files, and therefore cannot appear in one.
 const FLAGS_ONLY: [&str; 2] = ["configfile", "configdir"];
@@ -62,7 +62,10 @@ fn suggestion(key: &Key, group: &str) -> String {
 
 /// Suggests a fix for an unknown flag that matches a key or one of its aliases.
 pub(in crate::agent) fn flag_remedy(name: &str) -> Option<String> {
-    let key = key_called(name)?;
+    let key = match key_called(name)? {
+        key if key.name == ORDER_VOTERS.name => key_called(VOTERS.name)?,
+        key => key,
+    };
     Some(match key.flag {
         Some(Flag {
             name: flag,
@@ -162,6 +165,7 @@ mod tests {
         for (name, said) in [
             ("encrypt-key", Some("did you mean -encrypt?")),
             ("node_name", Some("did you mean -node?")),
+            ("order-voters", Some("did you mean -voters?")),
             (
                 "enable-compression",
                 Some("did you mean -disable-compression, which has the opposite meaning?"),

@@ -25,6 +25,7 @@ const SECTIONS: &[(Topic, &[&str])] = &[
     ),
     (Topic::Handlers, &["user_event_", "query_"]),
     (Topic::Encryption, &["join_token"]),
+    (Topic::Storage, &["order_voters"]),
     (Topic::Services, &["dns_", "check_"]),
     (Topic::Apis, &["rpc_", "http_", "operator_"]),
     (
