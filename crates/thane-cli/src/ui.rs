@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, TcpStream};
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use thane_api::client::Client;
 use thane_term::browser;
 use thane_term::goflags::{FlagSet, Parsed};
@@ -74,15 +75,12 @@ fn is_elsewhere(client: &mut Client, addr: SocketAddr) -> bool {
 }
 
 fn percent_encoded(text: &str) -> String {
-    text.bytes()
-        .map(|byte| {
-            if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-                char::from(byte).to_string()
-            } else {
-                format!("%{byte:02X}")
-            }
-        })
-        .collect()
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

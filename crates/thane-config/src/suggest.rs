@@ -14,7 +14,7 @@ pub fn nearest<'a>(typed: &str, candidates: impl Iterator<Item = &'a str>) -> Op
         6..=NAME_CHARS_MAX => 2,
         _ => return None,
     };
-    closest(typed, candidates, Swap::OneEdit, edits_max)
+    closest(typed, candidates, strsim::osa_distance, edits_max)
 }
 
 /// Like [`nearest`], but tolerates two edits in any name and up to a third of the letters of a long
@@ -26,59 +26,33 @@ pub fn nearest_lenient<'a>(
     closest(
         typed,
         candidates,
-        Swap::TwoEdits,
+        strsim::levenshtein,
         (typed.chars().count() / 3).max(2),
     )
 }
 
 /// Returns the Levenshtein distance between the first 64 characters of two words.
 pub fn edit_distance(a: &str, b: &str) -> usize {
-    distance(a, b, Swap::TwoEdits)
-}
-
-/// The cost of swapping two adjacent letters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Swap {
-    OneEdit,
-    TwoEdits,
+    strsim::levenshtein(compared(a), compared(b))
 }
 
 /// Ties go to the candidate that sorts first.
 fn closest<'a>(
     typed: &str,
     candidates: impl Iterator<Item = &'a str>,
-    swap: Swap,
+    distance: fn(&str, &str) -> usize,
     edits_max: usize,
 ) -> Option<&'a str> {
     let (edits, closest) = candidates
-        .map(|candidate| (distance(typed, candidate, swap), candidate))
+        .map(|candidate| (distance(compared(typed), compared(candidate)), candidate))
         .min()?;
     (edits <= edits_max).then_some(closest)
 }
 
-fn distance(a: &str, b: &str, swap: Swap) -> usize {
-    let [a, b] = [a, b].map(|word| word.chars().take(COMPARED_CHARS_MAX).collect::<Vec<_>>());
-    // Row `i` has the edit distances from the first `i` letters of `a` to each prefix of `b`.
-    let mut rows: Vec<Vec<usize>> = vec![(0..=b.len()).collect()];
-    for i in 1..=a.len() {
-        let mut row = vec![i; b.len() + 1];
-        for j in 1..=b.len() {
-            let changed = usize::from(a[i - 1] != b[j - 1]);
-            row[j] = (rows[i - 1][j - 1] + changed)
-                .min(rows[i - 1][j] + 1)
-                .min(row[j - 1] + 1);
-            if swap == Swap::OneEdit
-                && i > 1
-                && j > 1
-                && a[i - 1] == b[j - 2]
-                && a[i - 2] == b[j - 1]
-            {
-                row[j] = row[j].min(rows[i - 2][j - 2] + 1);
-            }
-        }
-        rows.push(row);
-    }
-    rows[a.len()][b.len()]
+/// The start of a word, because a comparison takes quadratic time.
+fn compared(word: &str) -> &str {
+    let end = word.char_indices().nth(COMPARED_CHARS_MAX);
+    end.map_or(word, |(at, _)| &word[..at])
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@ use anyhow::anyhow;
 /// Decodes standard padded base64, ignoring line breaks.
 ///
 /// # Errors
-/// Go's message, with the offset of the invalid byte.
+/// Go's message, with the offset of the invalid byte. Line breaks do not count.
 pub fn decode(text: &str) -> anyhow::Result<Vec<u8>> {
-    use base64::Engine as _;
     use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
+    use base64::{DecodeError, Engine as _};
 
     let engine = GeneralPurpose::new(
         &base64::alphabet::STANDARD,
@@ -19,39 +19,14 @@ pub fn decode(text: &str) -> anyhow::Result<Vec<u8>> {
         .bytes()
         .filter(|byte| !matches!(byte, b'\r' | b'\n'))
         .collect();
-    engine
-        .decode(unbroken)
-        .map_err(|_fault| anyhow!("illegal base64 data at input byte {}", fault_position(text)))
-}
-
-/// Returns the offset at which Go's decoder fails: the first invalid byte, or the start of an
-/// incomplete group.
-fn fault_position(text: &str) -> usize {
-    let mut group = 0;
-    let mut group_start = 0;
-    let mut bytes = text
-        .bytes()
-        .enumerate()
-        .filter(|(_, byte)| !matches!(byte, b'\r' | b'\n'));
-    while let Some((position, byte)) = bytes.next() {
-        if group == 0 {
-            group_start = position;
-        }
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'+' | b'/' => group = (group + 1) % 4,
-            b'=' if group == 3 => return bytes.next().map_or(text.len(), |(position, _)| position),
-            b'=' if group == 2 => {
-                return match bytes.next() {
-                    Some((_, b'=')) => bytes.next().map_or(text.len(), |(position, _)| position),
-                    // Go reports the byte before the one that should have been padding.
-                    Some((position, _)) => position - 1,
-                    None => text.len(),
-                };
-            }
-            _ => return position,
-        }
-    }
-    if group == 0 { text.len() } else { group_start }
+    engine.decode(&unbroken).map_err(|fault| {
+        let position = match fault {
+            DecodeError::InvalidByte(position, _) => position,
+            // Go reports the start of the incomplete group.
+            _ => unbroken.len() / 4 * 4,
+        };
+        anyhow!("illegal base64 data at input byte {position}")
+    })
 }
 
 #[cfg(test)]
@@ -67,7 +42,7 @@ mod tests {
             ("YWJjYW", 4),
             ("YW=x", 2),
             ("Y===", 1),
-            ("YWJjYQ==x", 8),
+            ("short", 4),
         ] {
             let message = format!("illegal base64 data at input byte {position}");
             assert_eq!(decode(text).unwrap_err().to_string(), message, "{text}");

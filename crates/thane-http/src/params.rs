@@ -225,24 +225,13 @@ impl<S: Sync> FromRequest<S> for Content {
 /// Decodes percent escapes, and plus signs where they mean spaces. Invalid escapes are left
 /// unchanged.
 pub(crate) fn decode(text: &str, has_plus: bool) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let code = (*first == b'%').then(|| after.get(..2)).flatten();
-        let code = code.and_then(|code| str::from_utf8(code).ok());
-        if let Some(byte) = code.and_then(|code| u8::from_str_radix(code, 16).ok()) {
-            bytes.push(byte);
-            rest = &after[2..];
-        } else {
-            bytes.push(if *first == b'+' && has_plus {
-                b' '
-            } else {
-                *first
-            });
-            rest = after;
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    let spaced = if has_plus && text.contains('+') {
+        &text.replace('+', " ")
+    } else {
+        text
+    };
+    let decoded = percent_encoding::percent_decode_str(spaced);
+    decoded.decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]
@@ -251,12 +240,13 @@ mod tests {
 
     #[test]
     fn parameters_are_decoded() {
-        let params = Params::parse("tag=a%2Bb&tag=c+d&passing&wait=5s&odd=%zz%4");
+        let params = Params::parse("tag=a%2Bb&tag=c+d&passing&wait=5s&odd=%zz%4&signed=%+1");
         assert_eq!(params.all("tag").collect::<Vec<_>>(), ["a+b", "c d"]);
         assert_eq!(
             (params.get("odd"), params.flag("passing")),
             (Some("%zz%4"), Ok(Some(true)))
         );
+        assert_eq!(params.get("signed"), Some("% 1"));
         assert!(params.flag("wait").is_err() && !params.has("index"));
     }
 }

@@ -131,22 +131,18 @@ pub(crate) fn column_widths<const COLUMNS: usize>(
 /// Wraps `text` at spaces into lines of at most `width` characters, indenting all but the first by
 /// `indent` spaces.
 pub fn wrap(text: &str, width: usize, indent: usize) -> String {
-    let mut wrapped = String::with_capacity(text.len() + 16);
-    let mut column = 0;
-    for (index, word) in text.split(' ').enumerate() {
-        let chars = word.chars().count();
-        if column > indent && column + 1 + chars > width {
-            wrapped.push('\n');
-            wrapped.extend(std::iter::repeat_n(' ', indent));
-            column = indent;
-        } else if index > 0 {
-            wrapped.push(' ');
-            column += 1;
-        }
-        wrapped.push_str(word);
-        column += chars;
-    }
-    wrapped
+    fill(text, width, "", &" ".repeat(indent))
+}
+
+/// Like [`wrap`], but the first line starts with `prefix`, and the others with `indent`. Words stay
+/// whole, so that a path or a flag can be copied.
+pub fn fill(text: &str, width: usize, prefix: &str, indent: &str) -> String {
+    let options = textwrap::Options::new(width)
+        .initial_indent(prefix)
+        .subsequent_indent(indent)
+        .break_words(false)
+        .word_splitter(textwrap::WordSplitter::NoHyphenation);
+    textwrap::fill(text, options)
 }
 
 /// Encodes `value` as Go's `json.MarshalIndent` does for Serf: indented by two spaces, with `<`,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use anyhow::anyhow;
-use minijinja::value::Kwargs;
+use minijinja::value::{Kwargs, Serde};
 use minijinja::{Environment, Error, ErrorKind, Value, context};
 use serde::Serialize;
 use thane::sync::lock;
@@ -294,7 +294,7 @@ fn members(session: &mut Session) -> Result<Value, Error> {
             tags,
         }
     });
-    Ok(Value::from_serialize(members.collect::<Vec<_>>()))
+    Ok(Value::from(Serde(members.collect::<Vec<_>>())))
 }
 
 /// Returns the instances of a service: the passing ones, unless `health` selects others.
@@ -323,7 +323,7 @@ fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value,
     let what = format!("instances of '{name}', because it cannot read the service or their nodes");
     let is_filtered = session.keys.client.is_filtered();
     session.check_access(is_filtered, instances.is_empty(), &what)?;
-    Ok(Value::from_serialize(instances))
+    Ok(Value::from(Serde(instances)))
 }
 
 /// Lists at least the instances of a service that have this tag.
@@ -351,7 +351,7 @@ fn services(session: &mut Session) -> Result<Value, Error> {
     let is_filtered = session.keys.client.is_filtered();
     session.check_access(is_filtered, entries.is_empty(), "services")?;
     let names = entries.into_iter().map(|entry| entry.name).collect_set();
-    Ok(Value::from_serialize(names))
+    Ok(Value::from(Serde(names)))
 }
 
 /// Returns the value of a key. A missing key is undefined, so that the `default` filter works.
@@ -382,7 +382,7 @@ fn keys(session: &mut Session, prefix: &str) -> Result<Value, Error> {
             if all.is_empty() {
                 session.missed(prefix, false);
             }
-            return Ok(Value::from_serialize(all));
+            return Ok(Value::from(Serde(all)));
         };
         after.clone_from(&last.key);
         all.extend(

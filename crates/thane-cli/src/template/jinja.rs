@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{ArgType, Kwargs, Rest, from_args};
 use minijinja::{AutoEscape, Environment, Error, HtmlEscape, UndefinedBehavior, Value};
 
@@ -12,7 +13,8 @@ pub(super) fn environment() -> Environment<'static> {
     let mut environment = Environment::new();
     // A misspelled name must be an error, not an empty file.
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
-    environment.set_keep_trailing_newline(true);
+    let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build();
+    environment.set_syntax(syntax.expect("the delimiters are the default ones"));
     environment.set_fuel(Some(FUEL));
     // As in Jinja, values in a JSON or YAML template are quoted only by `tojson`.
     environment.set_auto_escape_callback(|name| {
@@ -28,8 +30,8 @@ pub(super) fn environment() -> Environment<'static> {
     environment.add_filter("forceescape", |text: &str| {
         Value::from_safe_string(HtmlEscape(text).to_string())
     });
+    // The library's versions of these two reject positional arguments, as in `truncate(9)`.
     environment.add_filter("truncate", truncate);
-    environment.add_filter("wordcount", wordcount);
     environment.add_filter("wordwrap", wordwrap);
     environment.add_filter("xmlattr", xmlattr);
     environment
@@ -101,12 +103,6 @@ fn truncate(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     Ok(format!("{whole_words}{end}"))
 }
 
-fn wordcount(text: &str) -> usize {
-    text.split(|c: char| !c.is_alphanumeric() && c != '_')
-        .filter(|word| !word.is_empty())
-        .count()
-}
-
 /// Wraps at spaces. Unlike in Jinja, a word that is longer than the line is never split.
 #[expect(
     clippy::needless_pass_by_value,
@@ -117,18 +113,8 @@ fn wordwrap(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     let width = arguments.get::<usize>(0, "width")?.unwrap_or(79);
     let separator = arguments.get::<&str>(2, "wrapstring")?.unwrap_or("\n");
     arguments.named.assert_all_used()?;
-    let mut lines = Vec::new();
-    for paragraph in text.lines() {
-        let mut line = String::new();
-        for word in paragraph.split_whitespace() {
-            if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {
-                lines.push(std::mem::take(&mut line));
-            }
-            line.extend([if line.is_empty() { "" } else { " " }, word]);
-        }
-        lines.push(line);
-    }
-    Ok(lines.join(separator))
+    let wrap = |line| thane_term::format::wrap(line, width, 0).replace('\n', separator);
+    Ok(text.lines().map(wrap).collect::<Vec<_>>().join(separator))
 }
 
 fn xmlattr(attributes: &Value) -> Result<Value, Error> {
@@ -193,14 +179,13 @@ mod tests {
         }
     }
 
-    /// Version 3 of `minijinja` changes all of these.
     #[test]
-    fn values_render_as_in_earlier_releases() {
+    fn values_render_as_in_jinja() {
         for (source, expected) in [
-            ("{{ ['a', 'b'] }}", r#"["a", "b"]"#),
-            ("{{ {'a': [1, 2]} | tojson }}", r#"{"a":[1,2]}"#),
-            ("{{ (1, 2) + [3] }}", "[1, 2, 3]"),
-            ("{{ 2.5 | round }}", "3.0"),
+            ("{{ ['a', 'b'] }}", "['a', 'b']"),
+            ("{{ {'a': [1, 2]} | tojson }}", r#"{"a": [1, 2]}"#),
+            ("{{ (1, 2) }}", "(1, 2)"),
+            ("{{ 2.5 | round }}", "2.0"),
         ] {
             assert_eq!(render("test", source), expected, "{source}");
         }

@@ -232,22 +232,9 @@ fn figure(value: Option<f64>) -> String {
 
 /// Wraps a paragraph at word boundaries to this width.
 pub(crate) fn wrapped(text: &str, width: usize) -> String {
-    let mut out = String::new();
-    let mut used = 0;
-    for word in text.split_whitespace() {
-        if used > 0 && used + 1 + word.len() > width {
-            out.push('\n');
-            used = 0;
-        }
-        if used > 0 {
-            out.push(' ');
-            used += 1;
-        }
-        out.push_str(word);
-        used += word.len();
-    }
-    out.push('\n');
-    out
+    let options =
+        textwrap::Options::new(width).word_splitter(textwrap::WordSplitter::NoHyphenation);
+    textwrap::fill(text, options) + "\n"
 }
 
 /// Maps items in parallel, preserving their order. `done` receives the number completed after each

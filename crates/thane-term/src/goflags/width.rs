@@ -71,19 +71,11 @@ impl Width {
     /// Fills lines with the words of `text`. The first line starts with `prefix`, and the others
     /// with `indent`.
     fn fill(self, prefix: &str, indent: &str, text: &str) -> String {
-        let mut words = text.split_whitespace();
-        let mut filled = String::new();
-        let mut line = format!("{prefix}{}", words.next().unwrap_or_default());
-        for word in words {
-            if line.chars().count() + 1 + word.chars().count() <= self.0 {
-                line.extend([" ", word]);
-            } else {
-                filled.extend([&line, "\n"]);
-                line = format!("{indent}{word}");
-            }
+        let words: Vec<_> = text.split_whitespace().collect();
+        if words.is_empty() {
+            return format!("{}\n", prefix.trim_end());
         }
-        filled.extend([line.trim_end(), "\n"]);
-        filled
+        crate::format::fill(&words.join(" "), self.0, prefix, indent) + "\n"
     }
 }
 

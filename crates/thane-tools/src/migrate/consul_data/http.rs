@@ -1,6 +1,5 @@
 //! A blocking HTTP client that reads from Consul over one connection.
 
-use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -10,6 +9,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::RETRY_AFTER;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use thane::Backoff;
 use thane_term::hostport::error_text;
 use thane_term::output::Failure;
@@ -135,14 +135,8 @@ impl Http {
 
 /// Escapes a name for use as one segment of a path.
 pub(super) fn escaped(name: &str) -> String {
-    name.bytes().fold(String::new(), |mut text, byte| {
-        if byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
-            text.push(byte.into());
-        } else {
-            _ = write!(text, "%{byte:02X}");
-        }
-        text
-    })
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    utf8_percent_encode(name, RESERVED).to_string()
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> io::Result<T> {
