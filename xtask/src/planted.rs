@@ -57,7 +57,8 @@ fn bugs_in(patch: &str) -> BTreeSet<&str> {
 
 /// Builds the simulator with the patch, and returns its path.
 fn build() -> Result<PathBuf> {
-    let directory = target_folder().join("planted");
+    // Cargo runs in the clone, where a relative path would mean another directory.
+    let directory = std::path::absolute(target_folder().join("planted"))?;
     let source = directory.join("source");
     if source.exists() {
         fs::remove_dir_all(&source)?;
