@@ -224,7 +224,7 @@ impl Request {
             Self::Stats => Command::Stats,
             Self::GetCoordinate { .. } => Command::GetCoordinate,
             Self::Unknown { command } => Command::Unknown(command.clone()),
-            Self::Thane(request) => Command::Thane(request.name()),
+            Self::Thane(request) => Command::from_name(request.name()),
         }
     }
 

@@ -357,9 +357,11 @@ mod tests {
         };
         let mut typed = Vec::new();
         delete.encode(7, &mut typed);
+        let request = Request::from(delete);
         let mut bytes = Vec::new();
-        Request::from(delete).encode(7, &mut bytes);
+        request.encode(7, &mut bytes);
         assert_eq!(bytes, typed);
+        assert_eq!(request.command(), Command::DeleteTopic);
     }
 
     #[test]
