@@ -8,8 +8,13 @@ use crate::{
     process::{self, target_folder},
     root,
 };
-use anyhow::{Result, ensure};
-use std::{collections::BTreeSet, fs, path::PathBuf, process::Command};
+use anyhow::{Context as _, Result, ensure};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 const PATCH: &str = "xtask/simulate/planted.patch";
 
@@ -31,23 +36,48 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let mut missed = Vec::new();
     for bug in bugs {
         println!("==> {bug}");
-        let mut sweep = Command::new(&simulator);
-        sweep
-            .args(["sweep", &format!("--seeds={seeds}")])
-            .env("PLANT", bug);
-        let output = String::from_utf8(sweep.output()?.stdout)?;
-        let mut lines = output
-            .lines()
-            .skip_while(|line| !line.starts_with("FAILED"));
-        match lines.next().zip(lines.next()) {
-            Some((seed, violation)) => println!("    {seed}\n    {}", violation.trim()),
-            None => missed.push(bug),
-        }
+        let Some(Failure { seed, violation }) = sweep(&simulator, bug, 0, seeds)? else {
+            missed.push(bug);
+            continue;
+        };
+        println!("    seed {seed}: {violation}");
+        let is_clean = sweep(&simulator, "", seed, 1)?.is_none();
+        ensure!(is_clean, "seed {seed} also fails without the bug");
     }
     if !missed.is_empty() {
         println!("==> not found within {seeds} seeds: {}", missed.join(", "));
     }
     Ok(Outcome::held_if(missed.is_empty()))
+}
+
+struct Failure {
+    seed: usize,
+    violation: String,
+}
+
+/// Runs seeds with this bug, and returns the first that fails.
+fn sweep(simulator: &Path, bug: &str, from: usize, seeds: usize) -> Result<Option<Failure>> {
+    let mut sweep = Command::new(simulator);
+    sweep.args([
+        "sweep",
+        &format!("--from={from}"),
+        &format!("--seeds={seeds}"),
+    ]);
+    let output = sweep.env("PLANT", bug).output()?;
+    if output.status.success() {
+        return Ok(None);
+    }
+    let report = String::from_utf8(output.stdout)?;
+    let failure = report.split_once("FAILED  seed ").and_then(|(_, rest)| {
+        Some(Failure {
+            seed: rest.split(';').next()?.parse().ok()?,
+            violation: rest.lines().nth(1)?.trim().to_owned(),
+        })
+    });
+    let errors = String::from_utf8_lossy(&output.stderr);
+    failure
+        .with_context(|| format!("the sweep has failed without a violation: {errors}"))
+        .map(Some)
 }
 
 fn bugs_in(patch: &str) -> BTreeSet<&str> {
