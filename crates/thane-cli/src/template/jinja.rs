@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{ArgType, Kwargs, Rest, from_args};
+use minijinja::value::{ArgType, Kwargs, Rest, ValueOrKwargs, from_args};
 use minijinja::{AutoEscape, Environment, Error, HtmlEscape, UndefinedBehavior, Value};
 
 /// Maximum number of steps per render, to stop infinite loops.
@@ -67,22 +67,16 @@ impl<'a> Arguments<'a> {
     }
 }
 
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "filters receive their arguments by value"
-)]
-fn center(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
+fn center(text: &str, arguments: Rest<ValueOrKwargs>) -> Result<String, Error> {
+    let arguments = arguments.into_values();
     let arguments = Arguments::new(&arguments)?;
     let width = usize::from(arguments.get::<u16>(0, "width")?.unwrap_or(80));
     arguments.named.assert_all_used()?;
     Ok(format!("{text:^width$}"))
 }
 
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "filters receive their arguments by value"
-)]
-fn truncate(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
+fn truncate(text: &str, arguments: Rest<ValueOrKwargs>) -> Result<String, Error> {
+    let arguments = arguments.into_values();
     let arguments = Arguments::new(&arguments)?;
     let length = arguments.get::<usize>(0, "length")?.unwrap_or(255);
     let splits_words = arguments.get::<bool>(1, "killwords")?.unwrap_or(false);
@@ -104,11 +98,8 @@ fn truncate(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
 }
 
 /// Wraps at spaces. Unlike in Jinja, a word that is longer than the line is never split.
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "filters receive their arguments by value"
-)]
-fn wordwrap(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
+fn wordwrap(text: &str, arguments: Rest<ValueOrKwargs>) -> Result<String, Error> {
+    let arguments = arguments.into_values();
     let arguments = Arguments::new(&arguments)?;
     let width = arguments.get::<usize>(0, "width")?.unwrap_or(79);
     let separator = arguments.get::<&str>(2, "wrapstring")?.unwrap_or("\n");
