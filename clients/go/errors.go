@@ -43,8 +43,8 @@ type Error struct {
 	Kind, Code string
 	Message    string
 
-	class  error
-	cause  error
+	class error
+	cause error
 	// age is the age of the replica that lacks a key.
 	age time.Duration
 }

@@ -3,7 +3,6 @@ package thane
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -56,7 +55,7 @@ type Registration struct {
 	stopped     chan struct{}
 
 	// Until stopped is closed, only the heartbeats use the following fields.
-	owner string
+	owner     string
 	streamDue time.Time
 	// streamEnded is nil while there is no stream.
 	streamEnded <-chan struct{}

@@ -141,11 +141,11 @@ func TestAnInstanceOutlastsItsProxy(t *testing.T) {
 
 func TestARegistrationWorksWithoutStreams(t *testing.T) {
 	_, client := refusing(t, http.StatusServiceUnavailable, func(r *http.Request) bool { return r.Header.Get("Accept") == "text/event-stream" })
-		registration := must(client.Services.Register(ctx, thane.Service{Name: "plain", TTL: time.Second}))
-		must(dev.run("services", "deregister", registration.ID))
-		waitFor("a heartbeat", func() bool { return len(lookup(dev, "plain")) == 1 })
-		check(registration.Deregister(ctx))
-		equal(t, len(lookup(dev, "plain")), 0)
+	registration := must(client.Services.Register(ctx, thane.Service{Name: "plain", TTL: time.Second}))
+	must(dev.run("services", "deregister", registration.ID))
+	waitFor("a heartbeat", func() bool { return len(lookup(dev, "plain")) == 1 })
+	check(registration.Deregister(ctx))
+	equal(t, len(lookup(dev, "plain")), 0)
 }
 
 func TestAnInstanceMustPassItsProbes(t *testing.T) {

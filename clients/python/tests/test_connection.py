@@ -108,7 +108,7 @@ class Proxies(unittest.TestCase):
         ]
         with proxy(responses) as address:
             client = Client(address)
-            self.assertIsNone(client.store.delete("key"))
+            self.assertFalse(client.store.delete("key"))
             self.assertRaises(InDoubtError, client.store.delete, "key")
             self.assertEqual([client.members() for _ in range(3)], [MEMBERS] * 3)
 

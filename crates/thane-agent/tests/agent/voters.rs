@@ -193,7 +193,7 @@ fn a_lost_quorum_is_reported_with_a_fix() {
     let (is_well, all) = wait_for_output(&a, &["voters", "status"], "b has been unreachable for");
     assert!(!is_well, "{all}");
     assert!(
-        all.contains("1 of 3 voters are available, and a quorum requires 2"),
+        all.contains("1 of 3 voters are available, and 2 are required"),
         "{all}"
     );
     assert!(
