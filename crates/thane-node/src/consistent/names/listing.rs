@@ -16,7 +16,7 @@ const PAGE_TIME: Duration = Duration::from_secs(2);
 /// The pause after a failed page, in which the replica may move to another voter.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// What follows a response.
+/// The step that the caller takes after a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
     /// Send [`Listing::request`] after this pause.
@@ -103,7 +103,7 @@ impl<'a> Listing<'a> {
                 next,
             }) => {
                 if is_first {
-                    // This is no progress, or a listing that keeps restarting would never fail.
+                    // The deadline stays, so that a listing that keeps restarting fails.
                     self.start_over(names, revision, deleted_until);
                 } else {
                     self.names.names.extend(names.names);
