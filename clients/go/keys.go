@@ -81,7 +81,12 @@ func (k Keys) Delete(ctx context.Context, key string, options ...WriteOption) er
 // Remove is like [Keys.Delete], but reports whether this call deleted the key.
 func (k Keys) Remove(ctx context.Context, key string, options ...WriteOption) (bool, error) {
 	header, err := k.write(ctx, http.MethodDelete, key, nil, options)
-	return header.Get("X-Thane-Deleted") == "true", err
+	deleted := header.Get("X-Thane-Deleted")
+	if err == nil && deleted == "" {
+		message := "the key is gone, but the response does not say whether it existed; a proxy may have removed X-Thane-Deleted"
+		err = &Error{Kind: "in-doubt", Message: message, class: ErrInDoubt}
+	}
+	return deleted == "true", err
 }
 
 // Count adds to a counter, and returns its total on this agent. Only the store has counters.

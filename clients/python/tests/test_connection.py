@@ -100,6 +100,7 @@ class Proxies(unittest.TestCase):
     def test_one_connection_carries_every_kind_of_response(self) -> None:
         chunks = b"5;note\r\n%s\r\n%x\r\n%s\r\n0\r\nTrailer: 1\r\n\r\n" % (BODY[:5], len(BODY) - 5, BODY[5:])
         responses = [
+            b"HTTP/1.1 204 No Content\r\nX-Thane-Deleted: false\r\n\r\n",
             b"HTTP/1.1 204 No Content\r\n\r\n",
             b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n",
             RESPONSE,
@@ -109,6 +110,7 @@ class Proxies(unittest.TestCase):
         with proxy(responses) as address:
             client = Client(address)
             self.assertFalse(client.store.delete("key"))
+            self.assertRaisesRegex(InDoubtError, "X-Thane-Deleted", client.store.delete, "key")
             self.assertRaises(InDoubtError, client.store.delete, "key")
             self.assertEqual([client.members() for _ in range(3)], [MEMBERS] * 3)
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from dataclasses import dataclass, field
 from typing import Any
 
-from ._errors import NotFoundError, ThaneError, UnavailableError
+from ._errors import InDoubtError, NotFoundError, ThaneError, UnavailableError
 from ._runtime import now
 from ._streams import Stream, Watch
 from ._transport import Backoff, Transport, duration, escape, to_bytes
@@ -128,7 +128,10 @@ class Keys:
         query = {"cas": _condition(cas), "local_cas": _condition(local_cas)}
         path = await self._path(key)
         _, headers = await self._transport.exchange("DELETE", path, query, b"", self._transport.timeout)
-        return headers.get("x-thane-deleted") == "true"
+        if "x-thane-deleted" not in headers:
+            message = "the key is gone, but the response does not say whether it existed"
+            raise InDoubtError(f"{message}; a proxy may have removed X-Thane-Deleted", "in-doubt")
+        return headers["x-thane-deleted"] == "true"
 
     async def count(self, key: str, by: int = 1) -> int:
         """Add to a counter, and return its total on this agent. Only the store has counters."""
