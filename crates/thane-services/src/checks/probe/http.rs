@@ -8,11 +8,14 @@ mod exchange;
 mod response;
 mod url;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::iter;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderName, HeaderValue, Method};
+use percent_encoding::percent_decode_str;
 use thane::services::Health;
 use tokio::time::Instant;
 
@@ -34,6 +37,12 @@ const TRANSPORT_HEADERS: [&str; 4] = [
 ];
 /// Headers that a redirect must not pass on to another domain.
 const SENSITIVE_HEADERS: [&str; 4] = ["Authorization", "Cookie", "Cookie2", "WWW-Authenticate"];
+/// Headers whose values are no secrets, and occur in responses for other reasons.
+const PUBLIC_HEADERS: [&str; 4] = ["Accept", "Content-Type", "Host", "User-Agent"];
+/// Shorter values, such as `true`, occur in responses by chance, and are too short for a token.
+const SECRET_BYTES_MIN: usize = 8;
+/// What replaces a secret in a check's output. It is no longer than any secret.
+const HIDDEN: &str = "<hidden>";
 
 /// The HTTP settings of a check.
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +52,42 @@ pub(super) struct Call<'a> {
     pub(super) header: &'a BTreeMap<String, Vec<String>>,
     pub(super) body: &'a str,
     pub(super) follows_redirects: bool,
+}
+
+impl Call<'_> {
+    /// Hides the parts of this request that a response repeats, as error pages do.
+    fn without_echoes(&self, response: &str) -> String {
+        let query = self.url.split_once('?').map_or("", |(_, query)| query);
+        let query = query.split('#').next().unwrap_or_default();
+        let values = query.split('&').filter_map(|pair| pair.split_once('='));
+        let in_query = (query.split('&').chain(values.map(|(_, value)| value))).flat_map(|part| {
+            [
+                part.to_owned(),
+                percent_decode_str(part).decode_utf8_lossy().into_owned(),
+            ]
+        });
+        let headers = self.header.iter();
+        let headers = headers.filter(|(name, _)| !is_one_of(name, &PUBLIC_HEADERS));
+        // A server may repeat a token without the `Bearer` before it.
+        let in_headers = (headers.flat_map(|(_, values)| values))
+            .flat_map(|value| iter::once(value.trim()).chain(value.split([' ', ';', '='])))
+            .map(str::to_owned);
+        let credentials = Url::parse(self.url).ok().and_then(|url| url.credentials());
+        let in_credentials = credentials.into_iter().flat_map(|plain| {
+            [
+                STANDARD.encode(&plain),
+                String::from_utf8_lossy(&plain).into_owned(),
+            ]
+        });
+        let mut secrets: Vec<_> = (in_query.chain(in_headers).chain(in_credentials))
+            .filter(|secret| secret.len() >= SECRET_BYTES_MIN)
+            .collect();
+        // One secret may contain another.
+        secrets.sort_by_key(|secret| Reverse(secret.len()));
+        secrets.iter().fold(response.to_owned(), |text, secret| {
+            text.replace(secret, HIDDEN)
+        })
+    }
 }
 
 pub(super) async fn run(
@@ -73,13 +118,9 @@ pub(super) async fn run(
         429 => Health::Warning,
         _ => Health::Critical,
     };
-    Ok((
-        health,
-        format!(
-            "HTTP {method} {url}: {status} {reason} Output: {}",
-            String::from_utf8_lossy(&body)
-        ),
-    ))
+    let response = format!("{reason} Output: {}", String::from_utf8_lossy(&body));
+    let response = call.without_echoes(&response);
+    Ok((health, format!("HTTP {method} {url}: {status} {response}")))
 }
 
 /// Sends a request and follows its redirects. Afterwards, `request` is the last one that was sent.
@@ -235,4 +276,38 @@ fn title_case(method: &str) -> String {
         .into_iter()
         .chain(characters.map(|c| c.to_ascii_lowercase()))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_cannot_repeat_the_secrets_of_its_request() {
+        let header = [
+            ("Authorization", "Bearer 0123456789"),
+            ("Accept", "application/json"),
+        ];
+        let header = header.map(|(name, value)| (name.to_owned(), vec![value.to_owned()]));
+        let call = Call {
+            url: "http://me:password@db/health?full=true&token=open%20sesame&pin=1234#top",
+            method: "GET",
+            header: &header.into(),
+            body: "",
+            follows_redirects: true,
+        };
+        for (response, shown) in [
+            (
+                "no /health?token=open%20sesame&pin=1234",
+                "no /health?<hidden>&<hidden>",
+            ),
+            (r#"{"token": "open sesame"}"#, r#"{"token": "<hidden>"}"#),
+            ("Bearer 0123456789 expired", "<hidden> expired"),
+            ("0123456789 expired", "<hidden> expired"),
+            ("Basic bWU6cGFzc3dvcmQ=", "Basic <hidden>"),
+            ("true application/json", "true application/json"),
+        ] {
+            assert_eq!(call.without_echoes(response), shown);
+        }
+    }
 }
