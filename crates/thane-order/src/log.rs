@@ -199,6 +199,13 @@ impl Log {
         ours.map_or(theirs > committed, |ours| ours != theirs)
     }
 
+    /// Whether the leader that wrote this entry has also written one of this log's.
+    pub(crate) fn has_leader_of(&self, theirs: LogId) -> bool {
+        let cached = self.cached();
+        let ours = cached.entries.values().map(|entry| entry.log_id);
+        (cached.purged.into_iter().chain(ours)).any(|ours| ours.leader_id == theirs.leader_id)
+    }
+
     /// The number of entries with clients' writes that a recovery with this cover lacks.
     pub(crate) fn count_uncovered(&self, cover: &Cover) -> u64 {
         let cached = self.cached();

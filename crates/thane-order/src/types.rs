@@ -281,7 +281,8 @@ pub(crate) enum VoterRequest {
     IsPrefix {
         /// The identity of the sender's log.
         log: u64,
-        /// The sender's last membership entry. A disk that was replaced ends before that.
+        /// The position before which the log must end. For a disk that was replaced, it is the
+        /// sender's last membership entry.
         membership: Option<LogId>,
     },
     /// Does the receiver have this write? If not, it waits for it too.

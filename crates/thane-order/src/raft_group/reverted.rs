@@ -143,7 +143,7 @@ impl<M: Member> RaftGroup<M> {
         lock(&self.floor).is_some_and(is_enough) || self.member.has_bug(PlantedBug::TrustsItsDisk)
     }
 
-    /// Whether this voter's log has this identity, and ends before this membership entry.
+    /// Whether this voter's log has this identity, and ends before this position.
     pub(super) fn is_prefix(&self, log: u64, membership: Option<LogId>) -> bool {
         let is_same_log = self.log_identity().is_none_or(|own| own == log);
         // With a leader, it belongs to a second quorum of replaced disks.
@@ -152,9 +152,10 @@ impl<M: Member> RaftGroup<M> {
 
     /// Checks that a disk from outside the configuration has nothing that this leader is missing.
     pub(super) async fn ensure_prefix(&self, disk: DiskId, name: &str) -> Result<(), Error> {
+        let membership = *self.metrics().membership_config.log_id();
         let request = VoterRequest::IsPrefix {
             log: self.log_identity().unwrap_or_default(),
-            membership: *self.metrics().membership_config.log_id(),
+            membership: membership.max(self.end_of_lost_admission(disk, name).await),
         };
         let response = self.network.call(name, disk, &request, RPC_TIMEOUT).await;
         if matches!(response, Ok(VoterResponse::Yes)) {
@@ -165,6 +166,25 @@ impl<M: Member> RaftGroup<M> {
              cluster's Raft log; if 'thane voters' keeps listing it as unreachable, stop its \
              agent, move {FILE} out of its data directory, and start it again"
         )))
+    }
+
+    /// Returns the position after a disk's log, if one of this log's leaders wrote its last entry
+    /// and the two agree on what is committed. That leader had begun to add the disk, and a power
+    /// cut has lost the entry that says so.
+    async fn end_of_lost_admission(&self, disk: DiskId, name: &str) -> Option<LogId> {
+        let request = VoterRequest::Progress;
+        let response = self.network.call(name, disk, &request, RPC_TIMEOUT).await;
+        let Ok(VoterResponse::Progress {
+            last: Some(last),
+            committed,
+        }) = response
+        else {
+            return None;
+        };
+        let agrees = committed <= self.log.committed()
+            && committed.is_none_or(|entry| !self.log.contradicts(entry));
+        (agrees && self.log.has_leader_of(last))
+            .then(|| LogId::new(last.leader_id, last.index.saturating_add(1)))
     }
 
     /// Gives up this disk's ID, which takes effect when the groups restart.

@@ -108,6 +108,42 @@ async fn only_one_of_two_deletions_of_a_revision_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_wiped_voter_returns_although_a_power_cut_has_lost_its_admission() {
+    let put = async |voter: &Voter| voter.node.consistent_kv().await?.put("key", "value").await;
+    let put_eventually = async |voter: &Voter| {
+        let retries = async {
+            while put(voter).await.is_err() {
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        timeout(Duration::from_secs(120), retries).await.unwrap();
+    };
+    let net = Network::new(7);
+    let [a, _b, _c] = start_all(&net).await;
+    put_eventually(&a).await;
+    net.crash("c").await;
+    std::fs::remove_dir_all(net.data_dir("c")).unwrap();
+    put_eventually(&a).await;
+
+    // Only the new disk receives the entry that admits it.
+    for name in ["a", "b"] {
+        net.set_commit_time(name, Duration::MAX);
+    }
+    let _c = start(&net, "c").await;
+    sleep(Duration::from_secs(3)).await;
+    for name in VOTERS {
+        net.crash(name).await;
+        net.set_commit_time(name, Duration::ZERO);
+    }
+
+    let [a, _b, c] = start_all(&net).await;
+    put_eventually(&a).await;
+    sleep(Duration::from_secs(60)).await;
+    net.crash("a").await;
+    put_eventually(&c).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_leader_moves_to_the_majority_of_a_partition() {
     let net = Network::new(7);
     let [a, b, _c] = start_all(&net).await;
