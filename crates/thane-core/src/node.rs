@@ -62,6 +62,7 @@ use self::serf::commands::Op;
 use self::serf::rejoin::Rejoin;
 use self::serf::seeds::Seeds;
 use crate::api::event::Cause;
+use crate::api::freshness::ABSENCE_MIN;
 use crate::api::measure::Measurements;
 use crate::api::member::{Member, State};
 use crate::api::notice::{self, Level};
@@ -69,6 +70,7 @@ use crate::api::output::{CommandError, OpId, Output, StreamId};
 use crate::api::query::{KeyCommand, QueryId, QueryParams, QueryToken, RespondError};
 use crate::api::stats::{Counters, Stats};
 use crate::config::{Config, ConfigError};
+use crate::context::search::Absence;
 use crate::context::{Context, LifeState};
 use crate::gossip::nonces::{Entropy, KeyUse};
 use crate::layer::Layer;
@@ -243,6 +245,17 @@ impl Node {
     /// the method immediately.
     pub fn poll_timeout(&self) -> Time {
         self.cx.timers.next_at()
+    }
+
+    /// Returns when this node is expected to run next, for [`Freshness::unless_absent`](crate::Freshness::unless_absent). A node that
+    /// is alone can miss nothing, so it is never expected.
+    #[doc(hidden)]
+    pub fn expected_at(&self) -> Time {
+        if self.cx.detector_has_peers() {
+            self.poll_timeout().max(self.cx.now)
+        } else {
+            Time::NEVER
+        }
     }
 
     // ---- external events ----
@@ -656,6 +669,12 @@ impl Node {
         let late = self.cx.now.since(expected);
         if late >= STALL_MIN {
             self.own_line.distrust_pings(&mut self.cx);
+        }
+        if late > ABSENCE_MIN {
+            self.cx.search.absence = Some(Absence {
+                from: expected,
+                until: self.cx.now,
+            });
         }
         if self.cx.config.detector.pause_doubt
             && late > PAUSE_MIN.max(self.cx.config.probe_interval)

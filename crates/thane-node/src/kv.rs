@@ -201,7 +201,7 @@ impl Kv {
         self.node
             .inner
             .admission
-            .limit(self.view().freshness(now), now)
+            .freshness(now, |now| self.view().freshness(now))
     }
 
     /// Waits up to [`LOADING_WAIT_MAX`] for the local replica to finish loading.

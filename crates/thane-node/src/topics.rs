@@ -124,7 +124,7 @@ impl Node {
         let now = self.now();
         self.inner
             .admission
-            .limit(self.feature::<View>().freshness(now), now)
+            .freshness(now, |now| self.feature::<View>().freshness(now))
     }
 
     /// Waits up to 7 s for the topic definitions to finish loading. Calls that depend on them wait

@@ -3,6 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::util::time::Time;
+
+/// A longer pause makes a node's replicas stale. It is shorter than the time in which a node
+/// notices a partition, but long enough that the replicas of a busy machine do not flap.
+pub(crate) const ABSENCE_MIN: Duration = Duration::from_secs(5);
+
 /// The state of a replicated view, such as the consistent keys or the store.
 ///
 /// An empty result from a view that is still loading would look authoritative, so every API checks
@@ -37,6 +43,19 @@ impl Freshness {
     /// Returns whether the view may be read at all.
     pub const fn is_loaded(self) -> bool {
         !matches!(self, Self::Loading | Self::Disabled)
+    }
+
+    /// Corrects the last verdict of a node that was `expected` to run long ago. After a pause, other
+    /// threads can read that verdict before the node has withdrawn it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unless_absent(self, expected: Time, now: Time) -> Self {
+        let age = now.since(expected);
+        if self == Self::Current && age > ABSENCE_MIN {
+            Self::Stale { age }
+        } else {
+            self
+        }
     }
 
     /// Returns the age of a stale view, or zero.

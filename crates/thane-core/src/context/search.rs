@@ -27,8 +27,17 @@ pub(crate) struct Search {
         expect(dead_code, reason = "only layers have replicas")
     )]
     pub(crate) caught_up: BTreeSet<u8>,
+    /// The last pause of more than [`ABSENCE_MIN`](crate::api::freshness::ABSENCE_MIN).
+    pub(crate) absence: Option<Absence>,
     /// The progress that the layers were last notified of.
     pub(crate) reported: Progress,
+}
+
+/// A period in which this node did not run, and after which it has to catch up again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Absence {
+    pub(crate) from: Time,
+    pub(crate) until: Time,
 }
 
 /// The first attempt to find the cluster by one method.
@@ -81,6 +90,7 @@ pub(crate) struct Progress {
     /// Set if a seed was in another cell, until this member has been placed in the fleet. Also set
     /// while other cells may still contact this one.
     pub(crate) placing: Option<Placing>,
+    pub(crate) absence: Option<Absence>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,6 +141,7 @@ impl Context {
             } else {
                 placing
             },
+            absence: self.search.absence,
         }
     }
 }

@@ -198,7 +198,7 @@ impl Access {
         self.node
             .inner
             .admission
-            .limit(self.replica.view.freshness(now), now)
+            .freshness(now, |now| self.replica.view.freshness(now))
     }
 
     /// Waits until the records are no longer [loading](Access::freshness), for at most

@@ -29,6 +29,9 @@ pub(crate) struct AdmissionState {
     /// admitted.
     since: AtomicU64,
     latest: Mutex<Option<Exclusion>>,
+    /// When the core is expected to run next, in microseconds on the node's clock. It is 0 before
+    /// the first run.
+    expected: AtomicU64,
 }
 
 impl AdmissionState {
@@ -57,31 +60,43 @@ impl AdmissionState {
         }
         *lock(&self.latest) = exclusion;
         if self.since().is_none() {
-            self.since.store(
-                (now().since_start().as_micros() as u64).max(1),
-                Ordering::Release,
-            );
+            store_time(&self.since, now());
         }
     }
 
+    pub(super) fn set_expected(&self, at: Time) {
+        store_time(&self.expected, at);
+    }
+
     fn since(&self) -> Option<Time> {
-        let micros = self.since.load(Ordering::Acquire);
-        (micros > 0).then(|| Time::from_start(Duration::from_micros(micros)))
+        load_time(&self.since)
     }
 
     pub(crate) fn exclusion(&self) -> Option<Exclusion> {
         self.since().and_then(|_| *lock(&self.latest))
     }
 
-    /// Corrects the verdict of a replica, which notices only when its peers have failed, and never
-    /// if it has none.
+    /// Reads the verdict of a replica, and corrects it for what the replica cannot know: that this
+    /// member is excluded, or that it is being paused.
     #[cfg(feature = "layers")]
-    pub(crate) fn limit(&self, freshness: Freshness, now: Time) -> Freshness {
-        match (freshness, self.since()) {
+    pub(crate) fn freshness(&self, now: Time, read: impl FnOnce(Time) -> Freshness) -> Freshness {
+        // The core withdraws its verdicts before it renews this time, so it must be read first.
+        let expected = load_time(&self.expected).unwrap_or(Time::NEVER);
+        match (read(now), self.since()) {
             (Freshness::Current, Some(since)) => Freshness::Stale {
                 age: now.since(since),
             },
-            _ => freshness,
+            (freshness, _) => freshness.unless_absent(expected, now),
         }
     }
+}
+
+fn store_time(cell: &AtomicU64, time: Time) {
+    let micros = time.since_start().as_micros() as u64;
+    cell.store(micros.max(1), Ordering::Release);
+}
+
+fn load_time(cell: &AtomicU64) -> Option<Time> {
+    let micros = cell.load(Ordering::Acquire);
+    (micros > 0).then(|| Time::from_start(Duration::from_micros(micros)))
 }

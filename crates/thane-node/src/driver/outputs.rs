@@ -56,6 +56,7 @@ impl Driver {
     pub(super) fn drain(&mut self) {
         self.admission
             .set_exclusion(self.core.exclusion(), || self.now());
+        self.admission.set_expected(self.core.expected_at());
         self.admission.is_duplicate.store(
             self.core.is_duplicate(),
             std::sync::atomic::Ordering::Relaxed,

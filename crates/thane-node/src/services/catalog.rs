@@ -104,7 +104,7 @@ impl Catalog {
             ..
         } = &*self.0;
         let now = Time::from_start(start.map_or(Duration::ZERO, |start| start.elapsed()));
-        let freshness = admission.limit(view.freshness(now), now);
+        let freshness = admission.freshness(now, |now| view.freshness(now));
         // The index follows the node's replica with a short delay.
         let is_applied = loads_applied.load(Ordering::Acquire) == view.loads();
         if is_applied && system.is_loaded() {

@@ -6,7 +6,11 @@
 //! up once it has compared with all of them.
 //!
 //! A replica that has never caught up knows nothing, so it keeps loading for as long as it expects a
-//! cluster and reaches none.
+//! cluster and reaches none. Neither a member without that replica, nor other empty replicas, can
+//! stand in for seeds or voters that it has not reached.
+//!
+//! A node that has not run for a while has missed changes, although it has seen no member fail. Its
+//! replicas are stale until they have caught up again.
 //!
 //! A replica cannot tell whether failed members were switched off or are on the other side of a
 //! partition. If the cluster has voters, the side with a quorum of them is current, however small
@@ -29,7 +33,7 @@ use crate::api::event::Event;
 use crate::api::freshness::Freshness;
 use crate::api::member::Status;
 use crate::api::notice::Level;
-use crate::context::search::{Attempt, Placing};
+use crate::context::search::{Absence, Attempt, Placing};
 use crate::layer::{Layer, LayerContext};
 use crate::util::time::Time;
 
@@ -44,6 +48,9 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 const SPARING_ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before the next round when a comparison was inconclusive.
 const NEXT_PEER_DELAY: Duration = Duration::from_millis(10);
+/// How long comparisons are disregarded after an absence. The messages that have waited in the
+/// sockets describe the past, and are read within milliseconds.
+const WAKING: Duration = Duration::from_millis(200);
 /// Live peers count as unreachable if no copy has begun after this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Members that failed within this time of each other were probably lost to the same partition. If
@@ -227,6 +234,8 @@ pub(crate) struct Judge {
     /// The input in which the last decision was made, unless a comparison has completed since.
     decided_in: Option<u64>,
     has_comparison: bool,
+    /// The node's last absence that this judge has taken into account.
+    absence: Option<Absence>,
 }
 
 impl Judge {
@@ -410,8 +419,9 @@ impl Judge {
         let now = cx.now();
         let reach = self.reach(cx, judged);
         let before = self.verdict;
-        let has_caught_up =
-            mem::take(&mut self.has_matched) || self.has_exhausted_peers(cx, judged, reach);
+        self.note_absence(cx, reach);
+        let has_caught_up = mem::take(&mut self.has_matched)
+            || self.has_exhausted_peers(cx, judged, reach) && !self.awaits_voters(cx);
         if self.verdict == Verdict::Loading && cx.slow_streams().next().is_some() {
             // On a slow line, even the first message of a copy can take minutes.
             self.waiting_since = None;
@@ -470,6 +480,33 @@ impl Judge {
             .collect()
     }
 
+    /// Withdraws what this replica had concluded before the node's last absence.
+    fn note_absence(&mut self, cx: &LayerContext<'_>, reach: Reach) {
+        let Some(absence) = cx.cx.search.absence else {
+            return;
+        };
+        let is_news = self.absence.replace(absence) != Some(absence);
+        if is_news && self.is_settled() && reach != Reach::Alone {
+            self.verdict = Verdict::StaleSince(absence.from);
+        }
+        if cx.now() < absence.until + WAKING {
+            self.has_matched = false;
+            self.exhausted.clear();
+        }
+    }
+
+    /// Whether this replica has never caught up, and knows of voters, none of which is alive.
+    fn awaits_voters(&self, cx: &mut LayerContext<'_>) -> bool {
+        if !is_newcomer(cx) {
+            return false;
+        }
+        let voters = match &self.voters {
+            Some(voters) => voters.clone(),
+            None => cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default(),
+        };
+        !voters.is_empty() && !voters.iter().any(|name| cx.is_live(name))
+    }
+
     fn has_exhausted_peers(&self, cx: &LayerContext<'_>, judged: Judged, reach: Reach) -> bool {
         let exhausted = &self.exhausted;
         // A minority ends up stale anyway, so it need not wait until the other side has failed.
@@ -500,8 +537,13 @@ impl Judge {
             return Reach::Searching;
         }
         let progress = cx.cx.search_progress();
-        let found_no_member =
-            (progress.has_failed || progress.deadline.is_some()) && !cx.cx.detector_has_peers();
+        let awaits_seeds = is_newcomer(cx)
+            && matches!(
+                cx.cx.search.seeds,
+                Attempt::Pending { .. } | Attempt::Failed
+            );
+        let found_no_member = (progress.has_failed || progress.deadline.is_some())
+            && (awaits_seeds || !cx.cx.detector_has_peers());
         if lost == 0 && (self.has_loaded || !found_no_member) {
             return Reach::Alone;
         }
@@ -527,12 +569,14 @@ impl Judge {
     fn log_change(&self, cx: &mut LayerContext<'_>, judged: Judged, before: Verdict) {
         let name = judged.name;
         match (before, self.verdict) {
-            (Verdict::Loading | Verdict::Current, Verdict::StaleSince(_)) => {
+            (Verdict::Loading | Verdict::Current, Verdict::StaleSince(since)) => {
+                let cause = if self.absence.is_some_and(|absence| absence.from == since) {
+                    "this node was paused"
+                } else {
+                    "the other replicas are unreachable"
+                };
                 cx.notice(Level::Info, judged.stale_notice, || {
-                    format!(
-                        "{name} is stale: the other replicas are unreachable; serving the \
-                             local copy"
-                    )
+                    format!("{name} is stale: {cause}; serving the local copy")
                 });
             }
             (Verdict::StaleSince(_), Verdict::Current) => {

@@ -216,6 +216,104 @@ fn a_newcomer_that_reaches_no_seed_stays_loading() {
 }
 
 #[test]
+fn a_member_without_the_store_does_not_replace_the_seeds_of_a_newcomer() {
+    let Cluster {
+        mut world, hosts, ..
+    } = founder(0);
+    let host = newcomer(&mut world, "new");
+    let bystander = world.add_lan_host("bystander");
+    world.start(bystander);
+    world.partition(&[host, bystander]);
+    join(&mut world, host, &hosts);
+    world.run_for(MINUTE);
+    join(&mut world, bystander, &[host]);
+    world.run_for(MINUTE);
+    assert_eq!(freshness(&world, host), Freshness::Loading);
+
+    world.network_mut().heal();
+    join(&mut world, host, &hosts);
+    world.run_until(MINUTE, |world: &World| all_current(world, &[host]));
+    assert_eq!(world.store(host).unwrap().len(), KEYS);
+}
+
+#[test]
+fn newcomers_that_know_of_voters_wait_for_one_of_them() {
+    let mut world: World = World::new(0, Quality::good());
+    let start = |world: &mut World, name: &str| {
+        let host = world.add_host(Config {
+            kv: true,
+            topics: true,
+            ..Config::lan(name, world.next_addr())
+        });
+        world.start(host);
+        expect_join(world, host);
+        announce_voters(world, host, 1);
+        host
+    };
+    let hosts = [start(&mut world, "a"), start(&mut world, "b")];
+    join(&mut world, hosts[0], &hosts[1..]);
+    world.run_for(MINUTE);
+    for host in hosts {
+        assert_eq!(freshness(&world, host), Freshness::Loading);
+    }
+
+    let voter = start(&mut world, "n0");
+    join(&mut world, voter, &hosts);
+    world.run_for(Duration::from_secs(2));
+    assert!(all_current(&world, &[hosts[0], hosts[1], voter]));
+}
+
+#[test]
+fn a_member_that_was_paused_is_stale_until_it_has_caught_up() {
+    const PAUSE: Duration = Duration::from_secs(45);
+    for (seed, wakes_cut_off) in (0..4).zip([false, true].into_iter().cycle()) {
+        let mut cluster = Cluster::new(seed, Quality::good(), &[false; 3]);
+        let sleeper = cluster.hosts[0];
+        cluster.world.run_for(Duration::from_secs(5));
+        cluster.world.pause(sleeper, PAUSE);
+        cluster.world.run_for(Duration::from_secs(30));
+        if wakes_cut_off {
+            cluster.cut(&[0]);
+        }
+        cluster.write(1, vec![put("missed", "value")]).unwrap();
+        let world = &mut cluster.world;
+        let expected = world.node(sleeper).unwrap().expected_at();
+        let before_waking = freshness(world, sleeper).unless_absent(expected, expected + PAUSE);
+        assert_eq!(before_waking, Freshness::Stale { age: PAUSE });
+
+        while world.node(sleeper).unwrap().counters().pauses == 0 {
+            world.step();
+        }
+        for _ in 0..2000 {
+            let is_complete = world.store(sleeper).unwrap().get("missed").is_some();
+            let age = freshness(world, sleeper).age();
+            assert!(is_complete || age > PAUSE / 2, "seed {seed}: {age:?}");
+            world.run_for(Duration::from_millis(5));
+        }
+        assert_eq!(
+            all_current(world, &[sleeper]),
+            !wakes_cut_off,
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn members_that_were_all_paused_are_current_again_within_a_second() {
+    for members in [1, 2, 5] {
+        let Cluster {
+            mut world, hosts, ..
+        } = Cluster::new(0, Quality::good(), &vec![false; members]);
+        world.run_for(Duration::from_secs(5));
+        for host in &hosts {
+            world.pause(*host, MINUTE);
+        }
+        world.run_for(MINUTE + Duration::from_secs(1));
+        assert!(all_current(&world, &hosts), "{members} members");
+    }
+}
+
+#[test]
 fn the_minority_of_a_partition_is_stale_until_it_has_caught_up() {
     for seed in 0..4 {
         let mut cluster = Cluster::new(seed, Quality::good(), &[false; 5]);
