@@ -168,8 +168,7 @@ impl Client {
         is_open && self.stream.set_nonblocking(false).is_ok()
     }
 
-    /// Whether the agent sees this connection come from another socket than ours. Earlier releases do
-    /// not report what they see.
+    /// Whether the agent sees this connection come from another socket than ours.
     pub const fn is_proxied(&self) -> bool {
         self.is_proxied
     }

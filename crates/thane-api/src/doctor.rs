@@ -67,7 +67,7 @@ impl<'a> Report<'a> {
         silent: &[SilentPeer],
     ) -> Self {
         let mut findings = order::check(voters, &own.members);
-        findings.extend(order::beginnings(own, !voters.is_empty()));
+        findings.extend(order::beginnings(own));
         identity::omit_revoked_voters(own, &mut findings);
         identity::withhold_remedies_if_refused(own, &mut findings);
         findings.extend(silent.iter().map(checks::unreachable_peer));

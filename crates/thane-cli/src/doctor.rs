@@ -101,7 +101,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             Err(error) => return Err(failed("explaining members", &error)),
         }
     }
-    // Most clusters have no voters, and older agents do not support them.
+    // Most clusters have no voters, and Serf does not support them.
     let voters = client.call(&OrderStatus).unwrap_or_default();
     let mut peers = Vec::new();
     let mut silent = Vec::new();

@@ -60,7 +60,6 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let member = client.call(&Explain { node: name.clone() });
     let service = member.is_err().then(|| Service::read(&mut client, name));
 
-    // This comes last, because an earlier release closes the connection.
     let request = ReadHistory {
         since_ms: HISTORY_MS,
         about: name.clone(),

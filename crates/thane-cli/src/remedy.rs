@@ -4,7 +4,6 @@ use thane::{ErrorCode, ErrorKind};
 use thane_api::client::RpcError;
 use thane_term::exit::Exit;
 use thane_term::output::Failure;
-use thane_wire::legacy_errors;
 
 /// Builds the failure for a command whose request failed with `error`.
 pub(super) fn failure(message: String, error: &RpcError) -> Failure {
@@ -19,9 +18,6 @@ pub(super) fn failure(message: String, error: &RpcError) -> Failure {
 /// The exit status for a failed request, and a hint if there is a useful one.
 pub(super) fn remedy(error: &RpcError) -> (Exit, Option<&'static str>) {
     let hint = match error {
-        RpcError::Agent(error) if legacy_errors::lacks_delete_tree(error.message()) => {
-            for_code(ErrorCode::UnsupportedCommand)
-        }
         RpcError::Agent(error) => {
             let (exit, general) = for_kind(error.kind());
             return (exit, error.code().and_then(for_code).or(general));

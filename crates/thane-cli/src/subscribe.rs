@@ -138,11 +138,6 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         let response = reader.read(parsed, &mut client, &read);
         let mut part = match response {
             Ok(part) => part,
-            Err(error) if error.code() == Some(ErrorCode::InvalidCursor) && has_vector(&from) => {
-                // Agents from earlier releases use only the time in the cursor.
-                from = without_vector(&from);
-                continue;
-            }
             Err(error)
                 if reconnects
                     && may_pass(&error)
@@ -340,18 +335,18 @@ fn claim(file: &Path) -> Result<Claim, Failure> {
 
 /// Reads the cursor from a file, or returns `None` if there is none yet.
 fn saved_cursor(file: &Path) -> Result<Option<String>, Failure> {
-    let cursor = match fs::read_to_string(file) {
-        Ok(text) => text.trim_start_matches('\u{feff}').trim().to_owned(),
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => {
-            return Err(Failure::new(format!(
-                "Cannot read the cursor in '{}': {error}",
-                file.display()
-            )));
-        }
+    let unreadable = |reason: &dyn std::fmt::Display| {
+        let file = file.display();
+        Failure::new(format!("Cannot read the cursor in '{file}': {reason}"))
     };
-    // The file with the version vector is optional. If its position differs from the cursor's, an
-    // earlier release has advanced the cursor without updating that file.
+    let bytes = match fs::read(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        bytes => bytes.map_err(|error| unreadable(&error))?,
+    };
+    let text = thane_wire::text::decode(&bytes).map_err(|error| unreadable(&error))?;
+    let cursor = text.trim().to_owned();
+    // The file with the version vector is optional. If its position differs from the cursor's, the
+    // cursor was edited, or a crash has come between the two writes.
     let portable = fs::read_to_string(vector_file(file)).map(|text| text.trim().to_owned());
     let portable = portable
         .ok()
@@ -359,8 +354,7 @@ fn saved_cursor(file: &Path) -> Result<Option<String>, Failure> {
     Ok(Some(portable.unwrap_or(cursor)).filter(|text| !text.is_empty()))
 }
 
-/// Stores the cursor. The version vector goes into a separate file, so that early builds of 0.1.0
-/// can still read the cursor.
+/// Stores the cursor. The version vector goes into a separate file, where the clients expect it.
 fn keep(file: &Path, cursor: &str) -> CommandResult {
     let replace = |file: &Path, cursor: &str| {
         thane::files::replace(file, format!("{cursor}\n").as_bytes()).map_err(|error| {

@@ -21,6 +21,7 @@ pub(crate) mod log;
 mod members;
 pub(crate) mod near;
 pub(crate) mod observers;
+mod outdated;
 pub(crate) mod packets;
 pub(crate) mod partition_check;
 pub(crate) mod queues;
@@ -147,7 +148,7 @@ pub(crate) struct Context {
     /// How many of the streams are [inbound](streams::Purpose::Inbound). A voter has too many to
     /// count them for each new one.
     pub(crate) inbound_streams: usize,
-    /// See [`ExtendedInput::AllowCallers`](crate::ExtendedInput::AllowCallers).
+    /// See [`Input::AllowCallers`](crate::Input::AllowCallers).
     pub(crate) extra_callers: usize,
     /// See [`Node::extra_streams`](crate::Node::extra_streams).
     pub(crate) extra_streams: usize,
@@ -164,7 +165,7 @@ pub(crate) struct Context {
     // Gossip.
     /// Statements about members, at most one per member.
     pub(crate) statements: BroadcastQueue,
-    /// Unreachable marks. They have a separate queue, because Serf members and earlier releases
+    /// Unreachable marks. They have a separate queue, because Serf members
     /// must not receive them.
     pub(crate) mark_queue: BroadcastQueue,
     /// Serf's three queues. Their messages already include memberlist's user message type byte.

@@ -8,19 +8,18 @@
 #[cfg(feature = "layers")]
 mod built_in;
 mod dispatch;
-mod extended;
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use thane_wire::tags::Tags;
 
-pub use self::extended::ExtendedInput;
 #[cfg(doc)]
 use crate::Node;
 use crate::api::identity::{Mode, PacketFault};
 use crate::api::output::{CommandError, OpId, StreamId};
 use crate::api::query::{KeyCommand, QueryId, QueryParams, QueryToken, RespondError};
+use crate::cluster_log::LogCommand;
 use crate::gossip::nonces::Entropy;
 #[cfg(feature = "layers")]
 use crate::layers::{
@@ -35,8 +34,6 @@ use crate::trust::credential::Identity;
 use crate::trust::signature::PublicKey;
 
 /// An external event or an application command. Each variant corresponds to the method it links to.
-///
-/// This enum gets no more variants. Any other kind of input is an [`ExtendedInput`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// [`Node::handle_timeout`].
@@ -200,6 +197,41 @@ pub enum Input {
     Call(calls::Command),
     /// [`Node::handle_identity`].
     Identity(IdentityInput),
+    /// The application is about to join a cluster. The replicated layers are loading until that
+    /// join has ended, as if the node had seeds.
+    ExpectJoin {
+        /// Maximum time to wait for the join, in milliseconds.
+        timeout_ms: u64,
+    },
+    /// A long write is still moving, so the stream should not time out yet. A driver reports this
+    /// up to five times a second.
+    StreamProgress {
+        /// The stream.
+        stream: StreamId,
+    },
+    /// Limits the memory of the messages that all topics retain together. There is no limit by
+    /// default.
+    LimitTopicMemory {
+        /// The limit.
+        bytes: u64,
+    },
+    /// Changes what the node knows about its [log](crate::cluster_log).
+    Log(LogCommand),
+    /// Lets other members keep this many connections open for their calls, in addition to the 256
+    /// that every node allows. A voter needs up to two for each member. If the number is lowered,
+    /// the excess connections are closed after their next response.
+    AllowCallers {
+        /// The number of additional connections.
+        connections: u32,
+    },
+    /// The node's first join will skip earlier user events. They are then skipped even if another
+    /// member starts the first state exchange. A join with [`Replay::Old`](crate::Replay::Old) cancels this.
+    SkipEarlierEvents,
+    /// Restores which user events the previous run has received. It follows [`Input::Restore`].
+    RestoreEventLedger {
+        /// The result of [`SnapshotLog::ledger_text`](crate::snapshot::SnapshotLog::ledger_text).
+        text: String,
+    },
 }
 
 /// A command or an event that concerns [member identities](crate::identity).

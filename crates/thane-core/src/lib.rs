@@ -71,7 +71,7 @@
 //! | [`identity`] | the public types of member identities, and their contract with the driver |
 //! | [`recording`] | recordings of a node's inputs, for a replay |
 //!
-//! The exception is `compat`, which holds the code that serves only earlier releases.
+//! The exception is `migrate`, which converts the data of earlier releases.
 //!
 //! # Built-in layers
 //!
@@ -93,7 +93,6 @@
 
 mod api;
 pub mod cluster_log;
-mod compat;
 mod config;
 mod context;
 mod gossip;
@@ -103,6 +102,7 @@ pub mod layer;
 #[cfg(feature = "layers")]
 mod layers;
 mod membership;
+mod migrate;
 mod node;
 pub mod recording;
 #[cfg(feature = "layers")]
@@ -141,12 +141,14 @@ pub use api::stats::{Counters, Stats};
 pub use config::{Config, ConfigError, NAME_BYTES_MAX, USER_EVENT_BYTES_MAX};
 pub use context::LifeState;
 pub use gossip::nonces::{Entropy, KeyUse};
-pub use input::{Answer, ExtendedInput, Input};
+pub use input::{Answer, Input};
 #[cfg(feature = "layers")]
 pub use layers::{
     calls, cells, consistent, failures, handover, kv, operator, presence, services, stop, topics,
 };
 pub use membership::capabilities::Capabilities;
+#[doc(hidden)]
+pub use membership::capabilities::OUTDATED_REMEDY;
 #[doc(hidden)]
 pub use membership::cell::{CELL_TAG, CELLS_MAX, Cell, CellError, GATEWAY_TAG};
 pub use membership::detector_rules::{Detector, UnknownDetector};

@@ -318,7 +318,7 @@ impl Node {
         self.stream_input(now, stream, |node, stream| node.stream_data(stream, bytes));
     }
 
-    /// See [`ExtendedInput::StreamProgress`](crate::ExtendedInput::StreamProgress).
+    /// See [`Input::StreamProgress`](crate::Input::StreamProgress).
     pub(crate) fn handle_stream_progress(&mut self, now: Time, stream: StreamId) {
         self.stream_input(now, stream, |node, stream| {
             node.cx.extend_transfer(stream);
@@ -326,7 +326,7 @@ impl Node {
         });
     }
 
-    /// See [`ExtendedInput::AllowCallers`](crate::ExtendedInput::AllowCallers).
+    /// See [`Input::AllowCallers`](crate::Input::AllowCallers).
     pub(crate) fn allow_callers(&mut self, now: Time, connections: u32) {
         self.input(now, |node| node.cx.extra_callers = connections as usize);
     }
@@ -499,6 +499,12 @@ impl Node {
             .map(|(_, entry)| entry)
             .filter(|entry| entry.status.is_some());
         known.map(|entry| (entry.view(), entry.abilities))
+    }
+
+    /// The names of the live members whose release is too old to exchange data with.
+    #[doc(hidden)]
+    pub fn outdated_members(&self) -> impl Iterator<Item = &str> {
+        self.cx.table.outdated().map(|entry| &*entry.name)
     }
 
     /// The member of this name.
@@ -719,6 +725,7 @@ impl Node {
                 self.detector.observation_tick(&mut self.cx);
                 self.review_udp();
                 self.cx.keep_in_touch();
+                self.cx.report_outdated();
                 self.review_line();
                 self.review_event_reach();
                 self.serf.user_events.probe_tick(&mut self.cx);

@@ -456,7 +456,7 @@ impl SnapshotLog {
         }
     }
 
-    /// Returns the text for [`RestoreEventLedger`](crate::ExtendedInput::RestoreEventLedger), if there is
+    /// Returns the text for [`RestoreEventLedger`](crate::Input::RestoreEventLedger), if there is
     /// a ledger.
     pub fn ledger_text(&self) -> Option<String> {
         (!self.ledger.is_empty()).then(|| self.ledger.to_text())

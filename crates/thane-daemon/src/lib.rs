@@ -15,7 +15,6 @@
 pub mod agent;
 mod audit_log;
 pub mod base64_key;
-mod compat;
 mod connection_limiter;
 mod drop_counters;
 pub mod events;
@@ -30,6 +29,7 @@ mod logging;
 mod machine;
 pub mod mdns;
 mod metrics;
+mod migrate;
 pub mod operations;
 pub mod page;
 mod plain;

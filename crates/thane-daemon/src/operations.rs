@@ -151,7 +151,6 @@ pub(crate) mod testing {
         let node = builder
             .name("alpha")
             .bind("127.0.0.1:0")
-            .typed_errors(true)
             .start()
             .await
             .unwrap();

@@ -71,9 +71,6 @@ impl Shared {
     /// Creates the state, and starts recording the node's events.
     pub(crate) fn new(node: &thane::Node) -> Self {
         let events = events::Recent::follow(node);
-        node.services()
-            .prepared_queries()
-            .set_fallback(prepared::instances_in);
         Self {
             answers: reads::Answers::default(),
             service_names: parts::PartCache::default(),

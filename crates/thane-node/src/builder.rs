@@ -63,10 +63,6 @@ pub enum Profile {
 /// ```
 #[derive(Default)]
 #[must_use = "a builder does nothing until it is started"]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each one is an independent setting"
-)]
 pub struct Builder {
     name: Option<String>,
     bind: Option<String>,
@@ -91,7 +87,6 @@ pub struct Builder {
     delegate: Option<Arc<dyn Delegate>>,
     layers: Vec<Box<dyn Layer>>,
     keep: Option<Keep>,
-    has_typed_errors: bool,
     join_timeout: Option<Duration>,
     /// Whether the first join is known to skip earlier user events.
     skips_earlier_events: bool,
@@ -321,30 +316,6 @@ impl Builder {
     /// Whether to compress outgoing messages. Default: yes.
     pub fn compression(mut self, on: bool) -> Self {
         self.compression = Some(on);
-        self
-    }
-
-    /// Whether topics, the store, services and consistent keys report their failures as
-    /// [`CommandError::Typed`](crate::CommandError::Typed), which has a [kind](crate::ErrorKind).
-    /// Otherwise they report [`CommandError::Layer`](crate::CommandError::Layer), which has only a
-    /// message.
-    ///
-    /// New applications should enable this. Default: no, so that applications that match on `Layer`
-    /// keep working. [`Builder::locks`] and `thane_storage::start_node` enable it.
-    ///
-    /// ```
-    /// use thane::{ErrorKind, Node};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let node = Node::builder().bind("127.0.0.1:0").topics(true).typed_errors(true).start().await?;
-    /// let error = node.topic("deploys").publish("v42").await.unwrap_err();
-    /// assert_eq!(error.kind(), ErrorKind::NotFound);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn typed_errors(mut self, on: bool) -> Self {
-        self.has_typed_errors = on;
         self
     }
 

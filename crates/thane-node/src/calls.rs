@@ -43,7 +43,7 @@ pub use thane_core::calls::{BODY_BYTES_MAX, WAITING_MAX};
 use thane_core::calls::{Command, Notification, Reconnect, Status};
 use thane_core::identity::Role;
 use thane_core::topics::authority::GROUPS_MAX;
-use thane_core::{Answer, CommandError, ExtendedInput, Input};
+use thane_core::{Answer, CommandError, Input};
 use thane_wire::wire;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
@@ -62,16 +62,11 @@ pub const QUEUE_MAX: usize = 256;
 /// The same for a voter's services, which every member may call at once after a power cut.
 const VOTER_QUEUE_MAX: usize = 1 << 14;
 
-/// No release gives this number to applications, so earlier releases reject named calls as an
-/// unknown service. The core's keep-alive pings also use it, with an empty body.
+/// The service of all named calls. The core's keep-alive pings also use it, with an empty body.
 const NAMED_SERVICE: u8 = 0;
 /// The call service for catalog changes that one agent forwards to another.
 #[doc(hidden)]
 pub const CATALOG_SERVICE: u8 = 9;
-/// The number that earlier releases use instead of [`CATALOG_SERVICE`]. The last Raft group uses
-/// the same number.
-#[doc(hidden)]
-pub const FORMER_CATALOG_SERVICE: u8 = 8;
 /// The first of the services that only voters provide, one for each Raft group: to members, and to
 /// the other voters.
 pub(crate) const AUTHORITY_SERVICE: u8 = 1;
@@ -294,11 +289,7 @@ impl PendingCalls {
             call.body = body;
             return start(call, Duration::from_millis(timeout_ms));
         }
-        let service = self
-            .state()
-            .services
-            .get(&addressee(service, &call.body))
-            .cloned();
+        let service = self.state().services.get(&service).cloned();
         let refused: Result<(), (Status, Call)> = match service {
             None => Err((Status::NoService, call)),
             Some(service) => service.try_send(call).map_err(|refused| match refused {
@@ -359,18 +350,6 @@ impl LayerHandle for PendingCalls {
         // A handler may hold the node.
         state.handlers.clear();
         state.is_closed = true;
-    }
-}
-
-/// Returns the service that a call is meant for. A catalog change is an action byte followed by a
-/// JSON object. No Raft request starts that way: a Raft request with the same first byte continues
-/// with a msgpack string or array.
-fn addressee(service: u8, body: &[u8]) -> u8 {
-    match (service, body) {
-        (FORMER_CATALOG_SERVICE, [1 | 2, b'{' | b' ' | b'\t' | b'\r' | b'\n', ..]) => {
-            CATALOG_SERVICE
-        }
-        _ => service,
     }
 }
 
@@ -479,7 +458,7 @@ impl Node {
         }
         // Any member can claim to be a voter or a leader, so this is checked here for every
         // request.
-        if self.enforced_role().is_some() && is_voter_service(addressee(service, &body)) {
+        if self.enforced_role().is_some() && is_voter_service(service) {
             Box::pin(self.ensure_may_vote(member))
                 .await
                 .map_err(|error| CallError::NotSent(error.to_string()))?;
@@ -541,12 +520,12 @@ impl Node {
     }
 
     /// Lets other members keep this many more connections open for their calls. See
-    /// [`ExtendedInput::AllowCallers`].
+    /// [`Input::AllowCallers`].
     #[doc(hidden)]
     pub async fn allow_callers(&self, connections: u32) {
-        let input = ExtendedInput::AllowCallers { connections };
+        let input = Input::AllowCallers { connections };
         // This fails only if the node has stopped.
-        _ = self.submit(input.into()).await;
+        _ = self.submit(input).await;
     }
 
     /// Starts handling calls to the service with this number, replacing any previous handler.
@@ -586,42 +565,5 @@ impl PendingCalls {
         let id = state.next;
         state.waiting.insert(id, reply);
         Waits { calls: self, id }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::topics::Sender;
-    use crate::topics::authority::{Question, service};
-
-    #[test]
-    fn the_last_raft_group_and_the_catalog_each_get_their_own_calls() {
-        let last_group = service(GROUPS_MAX - 1);
-        assert!(last_group == FORMER_CATALOG_SERVICE && last_group < CATALOG_SERVICE);
-        for change in [&b"\x01{\"Node\": \"db\"}"[..], b"\x02\n {}"] {
-            assert_eq!(addressee(last_group, change), CATALOG_SERVICE);
-            assert_eq!(addressee(service(0), change), service(0));
-        }
-        // A length byte could be mistaken for a JSON character.
-        for length in 0..=128 {
-            let sender = Sender {
-                member: "{".repeat(length).into(),
-                life: 123,
-            };
-            let publish = Question::Publish {
-                sender,
-                number: 123,
-                is_again: false,
-                items: Vec::new(),
-            };
-            for question in [publish, Question::Ends(vec![123; length]), Question::Status] {
-                assert_eq!(
-                    addressee(last_group, &question.encode()),
-                    last_group,
-                    "{question:?}"
-                );
-            }
-        }
     }
 }

@@ -43,7 +43,7 @@ use thiserror::Error;
 use tokio::task::JoinSet;
 
 pub use self::switchboard::Serving;
-pub(crate) use self::switchboard::{CUT_OFF, Execution, InstanceLookup, is_cut_off, register};
+pub(crate) use self::switchboard::{CUT_OFF, Execution, InstanceLookup, register};
 use self::switchboard::{Execute, Switchboard, call_error};
 use crate::node::Node;
 use crate::{ErrorCode, Freshness, loading};

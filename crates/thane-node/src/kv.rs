@@ -287,7 +287,7 @@ impl Kv {
     /// # Errors
     /// If this member already has [`limits::WATCHES_MAX`] watches.
     pub fn watch(&self, prefix: &str) -> Result<Watch, CommandError> {
-        begun(self, self.view().watch(prefix))
+        begun(self.view().watch(prefix))
     }
 
     /// Watches a prefix for changes only, for actions that must run only when a key changes. Skips
@@ -296,13 +296,13 @@ impl Kv {
     /// # Errors
     /// See [`Kv::watch`].
     pub fn watch_changes(&self, prefix: &str) -> Result<Watch, CommandError> {
-        begun(self, self.view().watch_changes(prefix))
+        begun(self.view().watch_changes(prefix))
     }
 
     /// Like [`Kv::watch_changes`] for all keys, but the changes may reach the disk later than the watch.
     #[doc(hidden)]
     pub fn watch_for_display(&self) -> Result<Watch, CommandError> {
-        begun(self, self.view().watch_for_display())
+        begun(self.view().watch_for_display())
     }
 
     /// Sets a value unconditionally.
@@ -439,7 +439,7 @@ impl Kv {
         let is_own = matches!(self.which, Which::Own) && self.store().is_enabled;
         if is_own && edits.iter().any(needs_entry) {
             let loaded = self.loaded().await;
-            loaded.map_err(|error| self.node.layer_error(error))?;
+            loaded.map_err(CommandError::Typed)?;
         }
         let (number, sums) = self.apply(edits).await?;
         self.persisted(number).await?;
@@ -498,7 +498,7 @@ impl Kv {
         {
             backup::shrink_counter(&self, edit)
                 .await
-                .map_err(|error| self.node.layer_error(error))?;
+                .map_err(CommandError::Typed)?;
         }
         self.write_to_memory(edits).await
     }
@@ -608,7 +608,7 @@ impl Kv {
             .command_layer(layer, command.encode())
             .await
             .map_err(|refused| match refused {
-                CommandError::NoLayer { .. } => self.node.layer_error(Error::disabled(if_missing)),
+                CommandError::NoLayer { .. } => CommandError::Typed(Error::disabled(if_missing)),
                 other => other,
             })?;
         KvAnswer::decode(&answer).map_err(|error| CommandError::Layer(error.to_string()))
@@ -637,9 +637,9 @@ pub(crate) async fn wait_for_disk(
     }
 }
 
-fn begun(kv: &Kv, watch: Option<thane_core::kv::Watch>) -> Result<Watch, CommandError> {
+fn begun(watch: Option<thane_core::kv::Watch>) -> Result<Watch, CommandError> {
     let refused = || {
-        kv.node.layer_error(Error::overloaded(format!(
+        CommandError::Typed(Error::overloaded(format!(
             "too many concurrent watches; the maximum is {}",
             limits::WATCHES_MAX
         )))

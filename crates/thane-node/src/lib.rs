@@ -46,8 +46,6 @@ pub mod calls;
 #[cfg(feature = "layers")]
 pub mod cells;
 #[cfg(feature = "layers")]
-mod compat;
-#[cfg(feature = "layers")]
 pub mod consistent;
 mod disk_writer;
 mod driver;
@@ -182,5 +180,5 @@ pub mod recording {
     pub use thane_core::recording::*;
     #[cfg(feature = "layers")]
     pub use thane_core::topics::command::TopicCommand;
-    pub use thane_core::{Answer, Event, ExtendedInput, Input, Node, Outcome, Output};
+    pub use thane_core::{Answer, Event, Input, Node, Outcome, Output};
 }

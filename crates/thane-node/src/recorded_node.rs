@@ -50,11 +50,6 @@ impl RecordedNode {
         })
     }
 
-    /// See [`Core::use_typed_errors`].
-    pub(crate) fn use_typed_errors(&mut self) {
-        self.core.use_typed_errors();
-    }
-
     /// Passes an input to the core. The caller must drain the outputs next.
     pub(crate) fn handle(&mut self, now: Time, input: Input) -> Answer {
         // Draw entropy only once the input is fixed. If a virtual machine is cloned after this

@@ -96,8 +96,8 @@ pub(crate) fn register(registry: &mut Registry, view: View, has_storage: bool) {
 }
 
 /// The error of [`Topic::try_publish`] for a topic with a total order.
-fn is_ordered(node: &Node) -> CommandError {
-    node.layer_error(Error::conflict(
+fn is_ordered() -> CommandError {
+    CommandError::Typed(Error::conflict(
         "this topic is totally ordered, so publishing must wait for the voters",
     ))
 }
@@ -173,7 +173,7 @@ impl Node {
             })
             .await;
         self.ensure_running()?;
-        loaded.map_err(|error| self.layer_error(error))
+        loaded.map_err(CommandError::Typed)
     }
 
     /// Creates a topic on all members. [`Settings`] documents the settings and their defaults. Does
@@ -181,7 +181,7 @@ impl Node {
     /// changes return once they are durable.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] with a description of the problem, [`CommandError::NoLayer`] on a
+    /// [`CommandError::Typed`] with a description of the problem, [`CommandError::NoLayer`] on a
     /// node without topics, or [`CommandError::Stopped`].
     pub async fn create_topic<K, V>(
         &self,
@@ -427,7 +427,7 @@ impl Node {
         wait_for_disk(persisted.clone(), number)
             .await
             .map_err(|error| match error {
-                WriteError::NotKept { reason } => self.layer_error(Error::in_doubt(format!(
+                WriteError::NotKept { reason } => CommandError::Typed(Error::in_doubt(format!(
                     "{done}, but not saved to this member's disk: {reason}"
                 ))),
                 _ => CommandError::Stopped,
@@ -480,9 +480,9 @@ impl Topic {
     /// If the future is dropped, the message may or may not be published.
     ///
     /// # Errors
-    /// [`CommandError::NotYet`] if the topic accepts nothing for 10 s, or [`CommandError::Layer`]
+    /// [`CommandError::NotYet`] if the topic accepts nothing for 10 s, or [`CommandError::Typed`]
     /// if the topic does not exist or the message is too long. Nothing is published in these cases.
-    /// If the disk fails, the message is published, but the result is a [`CommandError::Layer`],
+    /// If the disk fails, the message is published, but the result is a [`CommandError::Typed`],
     /// because the message would not survive a crash.
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<Published, CommandError> {
         self.publish_all([payload.into()]).await
@@ -521,9 +521,9 @@ impl Topic {
     ) -> Result<Published, CommandError> {
         let _running = self.node.admit_write()?;
         if payloads.is_empty() {
-            return Err(self
-                .node
-                .layer_error(Error::invalid("there is no message to publish")));
+            return Err(CommandError::Typed(Error::invalid(
+                "there is no message to publish",
+            )));
         }
         if self.node.feature::<Orderer>().orders(&self.name)
             && let Some(outcome) = self.order(key.clone(), payloads.clone()).await
@@ -543,7 +543,7 @@ impl Topic {
         self.node.feature::<Orderer>().note(&self.name, true);
         match self.order(key, Arc::unwrap_or_clone(payloads)).await {
             Some(outcome) => self.commit_unless_ordered(outcome?).await,
-            None => Err(self.node.layer_error(Error::unavailable(format!(
+            None => Err(CommandError::Typed(Error::unavailable(format!(
                 "topic {:?} was just replaced; try again",
                 self.name
             )))),
@@ -568,7 +568,7 @@ impl Topic {
         self.node.ensure_may_change(&self.name).await?;
         self.send(self.publish_command(payloads))
             .await?
-            .ok_or_else(|| is_ordered(&self.node))
+            .ok_or_else(is_ordered)
     }
 
     fn publish_command(&self, payloads: Vec<Bytes>) -> TopicCommand {
@@ -587,7 +587,7 @@ impl Topic {
             payloads,
         })
         .await?
-        .ok_or_else(|| is_ordered(&self.node))
+        .ok_or_else(is_ordered)
     }
 
     /// Returns `None` if nothing was published because the authority has to order the messages

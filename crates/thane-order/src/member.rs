@@ -107,8 +107,8 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
         future::ready(Ok(()))
     }
 
-    /// The listed members whose release cannot apply a new capacity of the consistent keys.
-    fn members_with_fixed_capacity(&self) -> impl Future<Output = BTreeSet<String>> + Send {
+    /// The live members whose release is too old to exchange data with.
+    fn outdated_members(&self) -> impl Future<Output = BTreeSet<String>> + Send {
         future::ready(BTreeSet::new())
     }
 
@@ -337,8 +337,8 @@ impl Member for Node {
         Self::ensure_may_vote(self, member).await
     }
 
-    async fn members_with_fixed_capacity(&self) -> BTreeSet<String> {
-        Self::members_with_fixed_capacity(self).await
+    async fn outdated_members(&self) -> BTreeSet<String> {
+        Self::outdated_members(self).await
     }
 
     async fn cluster_log(&self) -> Option<ClusterLog> {

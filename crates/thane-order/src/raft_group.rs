@@ -513,7 +513,6 @@ impl<M: Member> RaftGroup<M> {
                 self.note_overdue(leader.leader_id, &marks);
                 VoterResponse::Yes
             }
-            VoterRequest::EndLease { term } => self.end_lease(term).await?,
             VoterRequest::CallBack => self.call_back(by).await,
             VoterRequest::Progress => self.progress(self.log.last()),
             VoterRequest::Synced => self.progress(self.log.last_synced()),

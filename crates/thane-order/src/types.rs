@@ -105,14 +105,11 @@ pub(crate) enum LogCommand {
         /// Revisions continue above this one.
         above: u64,
     },
-    /// A step in restoring the consistent keys from a backup. Voters before [`LOG_VERSION`] 2
-    /// cannot read it.
+    /// A step in restoring the consistent keys from a backup.
     Restore { time: u64, step: RestoreStep },
-    /// Like [`LogCommand::Decide`], but with a large transaction. Voters before [`LOG_VERSION`] 3
-    /// cannot read it: they would refuse the transaction, and so diverge from the others.
+    /// Like [`LogCommand::Decide`], but with a large transaction.
     DecideLarge { time: u64, proposals: Vec<Proposal> },
-    /// The leader's command that starts an epoch with a new capacity. Voters before [`LOG_VERSION`]
-    /// 4 cannot read it.
+    /// The leader's command that starts an epoch with a new capacity.
     Resize { time: u64, own: Bytes, above: u64 },
     /// Makes all topics continue above this number and their own, because a recovery may have lost
     /// some. Voters before
@@ -151,14 +148,15 @@ impl LogCommand {
         }
     }
 
-    /// The first [`LOG_VERSION`] that can read this command.
+    /// The first [`LOG_VERSION`] that can read this command, or 0 if 0.1.4 can.
     pub(crate) const fn version(&self) -> u32 {
         match self {
-            Self::Order { .. } | Self::Key { .. } => 0,
-            Self::Decide { .. } => COMMANDS,
-            Self::Restore { .. } => RESTORES,
-            Self::DecideLarge { .. } => LARGE_TRANSACTIONS,
-            Self::Resize { .. } => CAPACITIES,
+            Self::Order { .. }
+            | Self::Key { .. }
+            | Self::Decide { .. }
+            | Self::Restore { .. }
+            | Self::DecideLarge { .. }
+            | Self::Resize { .. } => 0,
             Self::Jump { .. } => JUMPS,
             Self::DecideSkipping { .. } => SKIPPING,
         }
@@ -242,8 +240,7 @@ pub(crate) enum VoterRequest {
         meta: SnapshotMeta,
         state: Bytes,
     },
-    /// Shows that the leader is alive. Leaders of earlier releases send it instead of frequent
-    /// empty appends.
+    /// Shows that the leader is alive. Leaders of 0.1.4 send it instead of frequent empty appends.
     Heartbeat {
         term: u64,
     },
@@ -259,25 +256,19 @@ pub(crate) enum VoterRequest {
     },
     /// Leadership transfer: campaign once the leader lease has expired, and keep trying.
     TimeoutNow,
-    /// Leadership transfer: start one election immediately. (Section 3.10.) Earlier releases reject
-    /// it.
+    /// Leadership transfer: start one election immediately. (Section 3.10.)
     Campaign,
-    /// Leadership transfer: end the lease of this term's leader. Only Thane 0.1.1 sends it.
-    EndLease {
-        term: u64,
-    },
-    /// Can the receiver call the sender? Earlier releases reject it.
+    /// Can the receiver call the sender?
     CallBack,
-    /// How long is the receiver's log? Earlier releases reject it.
+    /// How long is the receiver's log?
     Progress,
     /// The receiver has lost entries that it had acknowledged, so it must give up its disk ID.
-    /// Earlier releases reject it.
     Retire,
-    /// Is the receiver saving a large snapshot? Earlier releases reject it.
+    /// Is the receiver saving a large snapshot?
     IsSaving,
-    /// Like `Progress`, but only for entries that are on disk. Earlier releases reject it.
+    /// Like `Progress`, but only for entries that are on disk.
     Synced,
-    /// Is the receiver's log an earlier state of the sender's? Earlier releases reject it.
+    /// Is the receiver's log an earlier state of the sender's?
     IsPrefix {
         /// The identity of the sender's log.
         log: u64,
@@ -369,17 +360,6 @@ impl Setup {
 /// The version of the log entries that this release can apply. All voters must know the entries
 /// that are used.
 pub(crate) const LOG_VERSION: u32 = 7;
-/// The first [`LOG_VERSION`] with [commands](Command) for consistent keys.
-pub(crate) const COMMANDS: u32 = 1;
-/// The first [`LOG_VERSION`] with restores.
-pub(crate) const RESTORES: u32 = 2;
-/// The first [`LOG_VERSION`] with [large transactions](Command::admit).
-pub(crate) const LARGE_TRANSACTIONS: u32 = 3;
-/// The first [`LOG_VERSION`] in which the consistent keys can be resized.
-pub(crate) const CAPACITIES: u32 = 4;
-/// The first [`LOG_VERSION`] whose leaders restart all leases in every term. An earlier leader that
-/// is quickly elected again relies on the log to show the renewals that it has missed.
-pub(crate) const UNLOGGED_RENEWALS: u32 = 5;
 /// The first [`LOG_VERSION`] in which the numbers of topics [jump](LogCommand::Jump).
 pub(crate) const JUMPS: u32 = 6;
 /// The first [`LOG_VERSION`] in which transactions [skip](Command::allow_skipping) unchanged values.
@@ -411,7 +391,6 @@ wire! {
         6 TimeoutNow,
         7 SnapshotPart { vote: RaftForm, meta: RaftForm, offset, size, part },
         8 Campaign,
-        9 EndLease { term },
         10 CallBack,
         11 Progress,
         12 Retire,
@@ -476,7 +455,7 @@ impl VoterRequest {
 }
 
 impl VoterResponse {
-    /// A successful append, followed by a flag that earlier releases ignore: ordered messages fill
+    /// A successful append, followed by a flag: ordered messages fill
     /// the voter's memory for topics.
     pub(crate) const APPENDED_BUT_FULL: Bytes = Bytes::from_static(&[0, 0xc3]);
 

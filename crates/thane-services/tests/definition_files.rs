@@ -290,8 +290,8 @@ fn saved(text: &str) -> [(&'static str, Vec<u8>); 6] {
             marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         ),
         (
-            "UTF-16 without a byte order mark",
-            windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            "big-endian UTF-16",
+            marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         ),
         ("no final newline", text.trim_end().into()),
     ]

@@ -328,8 +328,8 @@ impl Engine<'_> {
             let restored = disk.open(&it.config.name);
             node.restore(now, restored);
             if let Some(text) = disk.writer.as_ref().and_then(|it| it.log.ledger_text()) {
-                let input = thane_core::ExtendedInput::RestoreEventLedger { text };
-                node.handle(now, input.into());
+                let input = thane_core::Input::RestoreEventLedger { text };
+                node.handle(now, input);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::{ExtendedInput, StreamFailure, StreamId, Time};
+use thane_core::{StreamFailure, StreamId, Time};
 
 use crate::drive::Input;
 use crate::world::{Carried, Crash, Ending, Engine, Happening, HostId, ProcessId};
@@ -562,10 +562,10 @@ impl Engine<'_> {
         if is_long && self.now.since(pipe.reported_at) >= Duration::from_secs(1) {
             pipe.reported_at = self.now;
             let host = end.process.host;
-            let progress = ExtendedInput::StreamProgress {
-                stream: end.stream?.0,
+            let progress = thane_core::Input::StreamProgress {
+                stream: end.stream?,
             };
-            self.apply(host, |node, now| node.handle(now, progress.into()));
+            self.apply(host, |node, now| node.handle(now, progress));
         }
         Some(())
     }

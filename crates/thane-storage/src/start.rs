@@ -6,13 +6,12 @@ use thane::{Builder, Error, Node};
 
 use crate::{DataDir, OpenError};
 
-/// Starts a node that persists its state in this directory, which is created if necessary. The node
-/// has [typed errors](Builder::typed_errors).
+/// Starts a node that persists its state in this directory, which is created if necessary.
 ///
 /// # Errors
 /// If the directory cannot be used, or the node cannot start.
 pub async fn start_node(builder: Builder, data_dir: impl AsRef<Path>) -> Result<Node, Error> {
-    let builder = builder.storage(DataDir::open(data_dir)?).typed_errors(true);
+    let builder = builder.storage(DataDir::open(data_dir)?);
     Ok(Box::pin(builder.start()).await?)
 }
 

@@ -83,10 +83,7 @@ async fn callers_do_not_wait_for_the_retry_of_a_full_disk() {
 
 #[tokio::test]
 async fn a_message_that_could_not_be_persisted_is_delivered_but_not_acknowledged() {
-    let builder = Node::builder()
-        .name("full")
-        .bind("127.0.0.1:0")
-        .typed_errors(true);
+    let builder = Node::builder().name("full").bind("127.0.0.1:0");
     let node = builder.topics(true).storage(Full).start().await.unwrap();
     let created = node
         .create_topic("jobs", [("order", "sender")])

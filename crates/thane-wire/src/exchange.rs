@@ -18,7 +18,7 @@ use crate::stream::PushPull;
 
 /// Maximum number of sections in one message: one per layer.
 const SECTIONS_MAX: usize = 64;
-/// The section that names the receiver. No layer has this number, so older versions ignore it.
+/// The section that names the receiver. No layer has this number.
 const RECEIVER: u8 = 0;
 
 /// One message of an exchange.

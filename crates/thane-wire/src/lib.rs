@@ -20,18 +20,16 @@
 //! | [`serf`] | Serf's messages, carried as memberlist user messages and push/pull user state |
 //! | [`tags`], [`filter`], [`coordinate`] | the data carried inside those messages |
 //! | [`rpc`] | the agent's RPC: headers, bodies, records |
-//! | [`Error`], [`legacy_errors`] | the kinds of request errors, and the classification of errors without a kind |
+//! | [`Error`], [`serf_errors`] | the kinds of request errors, and the classification of errors without a kind |
 //! | [`snapshot`], [`keyring_file`] | Serf's file formats |
 //! | [`text`] | text files in UTF-8 or UTF-16 |
 //! | [`mod@wire`] | one definition for each of Thane's own messages |
 //! | [`limits`] | all size limits |
 //!
 //! Two Cargo features are on by default. Without `encryption`, creating a [`Key`] is an error.
-//! `layers` adds [`rpc`] and [`legacy_errors`].
+//! `layers` adds [`rpc`] and [`serf_errors`].
 
 mod compact;
-#[cfg(feature = "layers")]
-mod compat;
 mod compress;
 pub mod coordinate;
 #[doc(hidden)]
@@ -59,6 +57,7 @@ pub mod serf;
 pub mod snapshot;
 pub mod stream;
 pub mod tags;
+#[cfg(feature = "encryption")]
 pub mod text;
 #[doc(hidden)]
 pub mod wire;
@@ -66,7 +65,7 @@ pub mod wire;
 #[doc(hidden)]
 pub use compact::{CollectExt, SortExt};
 #[cfg(feature = "layers")]
-pub use compat::legacy_errors;
+pub mod serf_errors;
 pub use error::DecodeError;
 pub use keyring::{Key, KeyError, Keyring};
 pub use packet::{Codec, CodecConfig, PacketError};

@@ -116,14 +116,14 @@ fn re_exports(root: &str) -> BTreeMap<String, String> {
 }
 
 /// The top-level module that a file belongs to, or `None` for the crate root and for tests. Each of
-/// the core's built-in layers counts as a top-level module. `compat` does not, because each of its
+/// the core's built-in layers counts as a top-level module. `migrate` does not, because each of its
 /// files extends the module that calls it.
 fn module_of(path: &Path) -> Option<String> {
     let path = path.strip_prefix("layers").unwrap_or(path);
     let first: &Path = Path::new(path.components().next()?.as_os_str());
     let module: String = first.with_extension("").to_string_lossy().into_owned();
     let is_root: bool = path == Path::new("lib.rs") || path == Path::new("main.rs");
-    (!is_root && module != "compat" && !path.ends_with("tests.rs")).then_some(module)
+    (!is_root && module != "migrate" && !path.ends_with("tests.rs")).then_some(module)
 }
 
 /// The modules that follow `crate::`, ignoring comments and the test module at the end of the file.

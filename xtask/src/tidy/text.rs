@@ -67,7 +67,7 @@ pub(super) fn check(source: &Source) -> Vec<String> {
             .path
             .with_extension("")
             .iter()
-            .any(|it| it == "compat")
+            .any(|it| it == "migrate")
         && !is_test(&source.path);
     for (number, line) in source.text.lines().enumerate() {
         is_current_code &= line != "mod tests {";
@@ -112,7 +112,7 @@ pub(super) fn check(source: &Source) -> Vec<String> {
         if is_current_code && names_a_release(line) {
             complain(
                 number,
-                "code for one release belongs in the crate's `compat` module".to_owned(),
+                "code for one release belongs in the crate's `migrate` module".to_owned(),
             );
         }
         if deterministic && !is_comment(line) && !is_test(&source.path) {
@@ -137,7 +137,7 @@ fn names_a_release(line: &str) -> bool {
     if line.starts_with("// ") {
         return line.contains(" 0.1.");
     }
-    line.replace("compat::v0_1_", "").contains("0_1_")
+    line.replace("migrate::v0_1_", "").contains("0_1_")
 }
 
 fn is_comment(line: &str) -> bool {
@@ -197,10 +197,10 @@ mod tests {
     }
 
     #[test]
-    fn only_compat_modules_have_code_for_one_release() {
-        let text = "use crate::compat::v0_1_1::Stamp;\n// As in 0.1.1.\nlet is_0_1_1 = true;\n";
+    fn only_migrate_modules_have_code_for_one_release() {
+        let text = "use crate::migrate::v0_1_1::Stamp;\n// As in 0.1.1.\nlet is_0_1_1 = true;\n";
         assert_eq!(complaints("crates/thane/src/kv.rs", text).len(), 2);
-        assert_eq!(complaints("crates/thane/src/compat/a.rs", text).len(), 0);
+        assert_eq!(complaints("crates/thane/src/migrate/a.rs", text).len(), 0);
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! Commands that the agent forwards to other cells.
 
 use thane::{Error, ErrorKind};
-use thane_wire::legacy_errors;
 use thane_wire::rpc::{
     AskCells, CellAnswer, Command, Incoming, Record, Request, Response, ResponseDecoder,
     ValueDecoder,
 };
+use thane_wire::serf_errors;
 
 use super::{Client, RpcError};
 
@@ -38,8 +38,8 @@ impl Remote {
     }
 }
 
-/// Builds the error for a call to which the cell did not respond. Older agents send no header with
-/// the error's kind.
+/// Builds the error for a call to which the cell did not respond. A header with the error's kind may
+/// be missing.
 fn failed_call(answer: &CellAnswer) -> Error {
     let mut decoder = ResponseDecoder::new();
     decoder.push(&answer.response);
@@ -47,7 +47,7 @@ fn failed_call(answer: &CellAnswer) -> Error {
         Ok(Some(Incoming::Response(response))) => decoder.error_of(&response),
         _ => None,
     };
-    let error = typed.unwrap_or_else(|| legacy_errors::agent_error(&answer.error));
+    let error = typed.unwrap_or_else(|| serf_errors::agent_error(&answer.error));
     if answer.is_uncertain {
         error.with_kind(ErrorKind::InDoubt)
     } else {

@@ -53,8 +53,8 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
             "these members do not enforce ACLs, so their clients can bypass the rules: {}",
             some_of(&others)
         );
-        let remedy = "Set acl = true on those agents and restart them. Upgrade them first if they \
-                      run an older release. If one is gone permanently, remove it with 'thane \
+        let remedy = "Set acl = true on those agents and restart them. \
+                  If one is gone permanently, remove it with 'thane \
                       force-leave -prune'.";
         findings.push(Finding::error(
             "acl-not-everywhere",

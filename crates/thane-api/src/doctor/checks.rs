@@ -47,6 +47,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(relayed_only(own));
     findings.extend(versions(own));
     findings.extend(releases(own, peers));
+    findings.extend(outdated(own));
     findings.extend(keys(own));
     findings.extend(sealed::check(own));
     findings.extend(replicas::capacity(own));
@@ -362,6 +363,15 @@ fn versions(own: &View) -> Option<Finding> {
     let remedy = "This is normal during an upgrade. Afterward, raise -protocol on the members with \
                   the lower version, so that all members can use the newest features.";
     Some(Finding::note("versions-differ", "cluster", what, remedy))
+}
+
+/// Reports the members that are too old to exchange data with this agent.
+fn outdated(own: &View) -> Option<Finding> {
+    let names: Vec<_> = own.diagnosis.outdated.iter().map(String::as_str).collect();
+    let what = "runs a release before 0.1.4, which exchanges no keys, messages or services with this \
+                agent, and counts as unreachable";
+    let remedy = "Upgrade all agents to 0.1.4 first, or stop them all and upgrade them together.";
+    (!names.is_empty()).then(|| Finding::error("release-too-old", some_of(&names), what, remedy))
 }
 
 /// Reports agents that run different versions of Thane.

@@ -47,7 +47,7 @@ wire_form! {
         /// The log message for each file that cannot be written.
         files_failed: Texts,
         /// `write_ms`: how long the latest write to the data directory took, or has taken so far.
-        /// `failing`: 1 while writes fail. Earlier releases do not report that.
+        /// `failing`: 1 while writes fail.
         disk: Numbers,
         handler_failed: Vec<HandlerFailure>,
         kv: Option<StoreNumbers>,
@@ -68,7 +68,6 @@ wire_form! {
         /// Operator records whose key is no longer trusted.
         records_untrusted: Names,
         /// The operator keys that this agent and each surveyed member trust, separated by spaces.
-        /// Earlier releases report none.
         operator_keys: Texts,
         /// Missing policies that valid tokens name.
         policies_missing: Names,
@@ -152,8 +151,8 @@ wire_form! {
         /// Members that do not trust this agent's signing key.
         key_doubted_by: Names,
         order: Order,
-        /// Members that cannot prove their identity to the voters.
-        unproven: Names,
+        /// Members whose release is too old to exchange data with.
+        outdated: Names,
         /// How many members have each gossip key, if encryption is on.
         keys: Numbers,
         primary_keys: Numbers,
@@ -368,7 +367,7 @@ mod tests {
             ("handler_failed.1", "is_over", "true"),
             ("identity", "mode", "required"),
             ("replica_store", "bytes_max", "7"),
-            ("unproven", "b", ""),
+            ("outdated", "b", ""),
         ] {
             sections
                 .entry(section.to_owned())
@@ -384,7 +383,7 @@ mod tests {
                 "{name}: {again:?}"
             );
         }
-        // Earlier releases take the presence of these sections to mean something.
+        // The checks take the presence of these sections to mean something.
         assert!(!again.contains_key("members_without_acl") && !again.contains_key("dropped"));
     }
 

@@ -46,7 +46,7 @@ const LISTINGS: [Listing; 9] = [
         severity: [Severity::Warning, Severity::Error],
         what: "these members have no identity, so identity = \"required\" shuts them out",
         remedy: "Give each a join token, and restart it with identity = \"optional\". Upgrade it \
-                 first if it runs Serf or an older release. If it is permanently gone, run 'thane \
+                 first if it runs Serf. If it is permanently gone, run 'thane \
                  force-leave -prune'.",
     },
     Listing {

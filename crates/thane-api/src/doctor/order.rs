@@ -108,9 +108,8 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
     findings
 }
 
-/// Reports the problems that the agent itself has noticed with the voters' startup, and with
-/// members that publish through the voters.
-pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
+/// Reports the problems that the agent itself has noticed with the voters' startup.
+pub(super) fn beginnings(own: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(missing) = &own.diagnosis.order.missing {
         findings.push(Finding::error(
@@ -154,16 +153,6 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             "Check the consistent keys, locks and totally ordered topics that were written since \
              those copies were made. Members with a full replica have saved their keys in replaced/ \
              in their data directories. This finding ends after a day.",
-        ));
-    }
-    let unproven: Vec<_> = own.diagnosis.unproven.iter().map(String::as_str).collect();
-    if has_voters && !unproven.is_empty() {
-        findings.push(Finding::note(
-            "caller-unproven",
-            unproven.join(", "),
-            "cannot authenticate its requests to the voters, which accept them anyway, so other \
-             members could publish under its name",
-            "It runs an older release. Upgrade it.",
         ));
     }
     findings

@@ -376,8 +376,8 @@ pub(super) fn unchecked(own: &View) -> Option<String> {
     let skipped = own.diagnosis.survey.skipped;
     (skipped > 0).then(|| {
         format!(
-            "the -http-kv setting of {skipped} of the members: they do not serve HTTP, run an \
-             earlier release, did not respond, or were not in the sample"
+            "the -http-kv setting of {skipped} of the members: they do not serve HTTP, \
+             did not respond, or were not in the sample"
         )
     })
 }

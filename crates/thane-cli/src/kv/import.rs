@@ -3,8 +3,8 @@
 mod consul_export;
 
 use std::fmt::Display;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read as _};
+use std::fs;
+use std::io::{self, Read as _};
 
 use thane::Error;
 use thane::kv::backup::RESETS_PREFIX;
@@ -28,7 +28,6 @@ use crate::remedy;
 const BATCH_MAX: (usize, usize) = (1000, 1 << 20);
 const STDIN: &str = "standard input";
 const NOTHING_IMPORTED: &str = "Nothing was imported.";
-const BYTE_ORDER_MARK: char = '\u{feff}';
 
 pub(super) fn flags() -> FlagSet {
     with_cell(with_space(with_connection(FlagSet::new(
@@ -52,17 +51,19 @@ pub(super) fn flags() -> FlagSet {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
-    let (name, input): (_, Box<dyn BufRead>) = match parsed.args() {
-        [] => (STDIN, Box::new(io::stdin().lock())),
-        [file] if file == "-" => (STDIN, Box::new(io::stdin().lock())),
-        [file] => (
-            file.as_str(),
-            Box::new(BufReader::new(File::open(file).map_err(|error| {
-                Failure::new(format!("Cannot read '{file}': {error}"))
-            })?)),
-        ),
+    let (name, bytes) = match parsed.args() {
+        [] => (STDIN, read_stdin()),
+        [file] if file == "-" => (STDIN, read_stdin()),
+        [file] => (file.as_str(), fs::read(file)),
         _ => return Err(Failure::Usage("Specify at most one file.")),
     };
+    let unreadable = |reason: &dyn Display| {
+        Failure::new(format!(
+            "Cannot read '{name}': {reason}. {NOTHING_IMPORTED}"
+        ))
+    };
+    let bytes = bytes.map_err(|error| unreadable(&error))?;
+    let text = thane_wire::text::decode(&bytes).map_err(|error| unreadable(&error))?;
     let keys = Keys::connect(parsed, "importing keys")?;
     let default_space = keys.space;
     let mut import = Import {
@@ -73,20 +74,20 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         bytes: 0,
         count: 0,
     };
-    let mut lines = (1..).zip(as_utf8(name, input)?.lines());
     let mut is_empty = true;
     let mut has_consul_lines = false;
-    while let Some((number, line)) = lines.next() {
-        let line = line.map_err(|error| import.stop(number, &unreadable(number, &error)))?;
-        let line = line.trim_start_matches(BYTE_ORDER_MARK).trim();
+    for (number, line) in (1..).zip(text.lines()) {
+        let line = line.trim();
         is_empty &= line.is_empty();
         if import.count == 0 && line.starts_with('[') {
-            let keys = consul_export::parse(name, (number, line), lines.by_ref())?;
+            let keys = consul_export::parse(name, &text)?;
             import.add_consul_keys(name, keys)?;
-        } else if !line.is_empty() {
+            break;
+        }
+        if !line.is_empty() {
             has_consul_lines = has_consul_lines || consul_export::resembles_entry(line);
             let document = serde_json::from_str::<KeyDocument>(line);
-            // Earlier releases export the resets of counters, which only apply to the cluster that
+            // Exports of Thane 0.1.1 have the resets of counters, which only apply to the cluster that
             // they come from.
             if !document
                 .as_ref()
@@ -121,37 +122,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     Ok(())
 }
 
-/// Converts UTF-16, which is what `>` writes in `powershell.exe`. UTF-8 is passed through, so that
-/// it is read line by line.
-fn as_utf8(name: &str, mut input: Box<dyn BufRead>) -> Result<Box<dyn BufRead>, Failure> {
-    let failed = |reason: &dyn Display| {
-        Failure::new(format!(
-            "Cannot read '{name}': {reason}. {NOTHING_IMPORTED}"
-        ))
-    };
+fn read_stdin() -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    input
-        .by_ref()
-        .take(2)
-        .read_to_end(&mut bytes)
-        .map_err(|error| failed(&error))?;
-    if !matches!(bytes[..], [0xff, 0xfe] | [0xfe, 0xff] | [0, _] | [_, 0]) {
-        return Ok(Box::new(Cursor::new(bytes).chain(input)));
-    }
-    input
-        .read_to_end(&mut bytes)
-        .map_err(|error| failed(&error))?;
-    let text = thane_wire::text::decode(&bytes).map_err(|error| failed(&error))?;
-    Ok(Box::new(Cursor::new(text.into_owned())))
-}
-
-fn unreadable(line: u64, error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::InvalidData => {
-            format!("Line {line} is not valid UTF-8; save the file as UTF-8")
-        }
-        _ => format!("Cannot read line {line}: {error}"),
-    }
+    io::stdin().read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// The unit of the positions in error messages.

@@ -95,7 +95,7 @@ struct Start {
     /// Whether the log's time stood still at the start, so that `log_ms` lies in the future.
     is_frozen: bool,
     session: String,
-    /// Earlier releases neither write nor read this.
+    /// Missing from the values that earlier releases have stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     uptime: Option<Uptime>,
 }

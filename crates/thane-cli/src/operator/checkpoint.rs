@@ -125,7 +125,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
 
 /// Signs a checkpoint if one is due, before a change that adds a record. If that fails, the change
 /// still proceeds.
-pub(crate) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> CommandResult {
+pub(crate) fn sign_if_due(change: &mut SignedChange) -> CommandResult {
     if change
         .known
         .plan_checkpoint(Scope::Tokens, before(SystemTime::now(), RETENTION))
@@ -135,8 +135,6 @@ pub(crate) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> Command
         warn(&format!(
             "expired tokens were not forgotten: {reason}; see 'thane operator checkpoint -h'"
         ));
-        // An earlier release closes the connection after a command that it does not know.
-        change.client = change.connect(parsed)?;
     }
     Ok(())
 }
@@ -144,8 +142,7 @@ pub(crate) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> Command
 /// A gap only moves the horizon back, so that members that have failed recently do not block
 /// checkpoints.
 fn sign_covered(change: &mut SignedChange) -> anyhow::Result<()> {
-    let (until, gaps) = coverage(change)
-        .map_err(|_failure| anyhow!("the agent is unavailable, or runs an earlier release"))?;
+    let (until, gaps) = coverage(change).map_err(|_failure| anyhow!("the agent is unavailable"))?;
     let plan = change
         .known
         .plan_checkpoint(Scope::Tokens, before(until, RETENTION));

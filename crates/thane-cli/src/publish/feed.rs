@@ -58,8 +58,7 @@ impl PublishFailure {
             RpcError::Agent(error) => is_stopping || error.kind() == ErrorKind::Overloaded,
             _ => true,
         };
-        // A stopping agent may have published the lines, and earlier releases do not report that as
-        // in doubt.
+        // A stopping agent may have published the lines.
         Self {
             failure: failed("publishing", error),
             is_in_doubt: error.is_in_doubt() || is_stopping,

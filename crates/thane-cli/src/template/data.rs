@@ -143,8 +143,8 @@ struct ServiceData {
 impl TryFrom<ServiceEntry> for ServiceData {
     type Error = anyhow::Error;
 
-    /// Agents from earlier releases accept any string as an address, which could inject directives
-    /// into the rendered file.
+    /// Stored services may have any string as their address, which could inject directives into the
+    /// rendered file.
     fn try_from(entry: ServiceEntry) -> anyhow::Result<Self> {
         let ServiceEntry {
             name,
@@ -229,13 +229,12 @@ impl Data {
     /// Renders a template with the agent's current data.
     pub(super) fn render(&self, template: &Path) -> anyhow::Result<Rendered> {
         let name = template.display().to_string();
-        let source =
-            fs::read_to_string(template).map_err(|error| anyhow!("cannot read {name}: {error}"))?;
-        let text = self.environment.render_named_str(
-            &name,
-            jinja::without_byte_order_mark(&source),
-            context! {},
-        );
+        let bytes = fs::read(template).map_err(|error| anyhow!("cannot read {name}: {error}"))?;
+        let source = thane_wire::text::decode(&bytes)
+            .map_err(|error| anyhow!("cannot read {name}: {error}"))?;
+        let text = self
+            .environment
+            .render_named_str(&name, &source, context! {});
         let warnings = std::mem::take(&mut lock(&self.shared).warnings);
         Ok(Rendered {
             text: text?,

@@ -37,12 +37,6 @@ pub(super) fn environment() -> Environment<'static> {
     environment
 }
 
-/// Removes the byte order mark that some editors add. Most programs reject it in their
-/// configuration.
-pub(super) fn without_byte_order_mark(source: &str) -> &str {
-    source.strip_prefix('\u{feff}').unwrap_or(source)
-}
-
 /// The arguments of a filter, each of which can be passed by position or by name.
 struct Arguments<'a> {
     positional: &'a [Value],
@@ -134,7 +128,7 @@ mod tests {
     use super::*;
 
     fn render(name: &str, source: &str) -> String {
-        let rendered = environment().render_named_str(name, without_byte_order_mark(source), ());
+        let rendered = environment().render_named_str(name, source, ());
         rendered.unwrap_or_else(|error| panic!("{source}: {error}"))
     }
 
@@ -191,10 +185,5 @@ mod tests {
         ] {
             assert_eq!(render(name, "{{ 'a&b' }}"), expected, "{name}");
         }
-    }
-
-    #[test]
-    fn a_byte_order_mark_is_not_rendered() {
-        assert_eq!(render("test", "\u{feff}upstream"), "upstream");
     }
 }

@@ -12,9 +12,7 @@ pub(super) fn flags() -> FlagSet {
         "voters resize [flags] SIZE",
         "Change the capacity of the consistent keys",
         "Sets the capacity of the consistent keys to SIZE, from 1MiB to 1GiB, and allows keys of \
-         up to 8 KiB. Every voter, and every agent with a full replica, holds all keys in memory. \
-         The command refuses while a member runs Thane 0.1.1 or earlier, and afterward the voters \
-         cannot be downgraded to those releases.",
+         up to 8 KiB. Every voter, and every agent with a full replica, holds all keys in memory.",
     ))
     .example("thane voters resize 512MiB")
     .mixed()

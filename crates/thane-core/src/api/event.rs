@@ -244,7 +244,7 @@ pub struct ProbeFailure {
 pub struct Relay {
     /// The relay's name.
     pub name: Arc<str>,
-    /// Whether a nack was requested. If not, a missing nack means nothing: older members cannot
+    /// Whether a nack was requested. If not, a missing nack means nothing: some Serf members cannot
     /// send nacks, and after a refused connection there is no time to wait for one.
     pub asked_to_nack: bool,
     /// Whether the relay sent a nack from the address at which it was contacted.

@@ -324,11 +324,10 @@ pub enum CommandError {
         /// How long to wait before retrying.
         retry_after: Duration,
     },
-    /// A layer rejected the command with an untyped error message.
+    /// An application's layer rejected the command with this message.
     #[error("{0}")]
     Layer(String),
-    /// A built-in layer rejected the command. Replaces [`CommandError::Layer`] on a node with
-    /// [typed errors](crate::Node::use_typed_errors).
+    /// A built-in layer rejected the command.
     #[error(transparent)]
     Typed(thane_wire::Error),
     /// The command is for a layer that this node does not run.

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use super::Context;
 use super::streams::Purpose;
 use crate::api::output::{OpId, StreamId};
-use crate::membership::capabilities::Capabilities;
 use crate::membership::cell;
 use crate::membership::entry::Entry;
 use crate::snapshot::Peer;
@@ -106,7 +105,7 @@ impl Context {
     pub(crate) fn live_with_cell(&self) -> impl Iterator<Item = &Entry> {
         self.live_members()
             .map(|(_, entry)| entry)
-            .filter(|entry| entry.abilities.has(Capabilities::layer(cell::LAYER)))
+            .filter(|entry| entry.abilities.shares_layer(cell::LAYER))
     }
 
     /// Starts or extends the quarantine. It lasts as long as other members take to declare a member

@@ -267,7 +267,7 @@ impl Context {
         // The distances back to the two sponsors that precede this node.
         let mut sponsors = [u64::MAX; 2];
         for (id, entry) in self.table.iter() {
-            let is_peer = entry.is_live() && entry.abilities.has(Capabilities::layer(layer));
+            let is_peer = entry.is_live() && entry.abilities.shares_layer(layer);
             if id == self.own || !is_peer || self.marks.contains_key(&id) {
                 continue;
             }
@@ -276,10 +276,8 @@ impl Context {
                 continue;
             }
             wards.has_fast_peer = true;
-            if entry.abilities.has(Capabilities::SPONSORS) {
-                sponsors[1] = sponsors[1].min(distance(entry));
-                sponsors.sort_unstable();
-            }
+            sponsors[1] = sponsors[1].min(distance(entry));
+            sponsors.sort_unstable();
         }
         if self.is_own_line_slow() {
             return wards;

@@ -5,10 +5,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::wire;
 
-use crate::api::output::{CommandError, StreamId};
-use crate::input::{Answer, ExtendedInput, IdentityInput, Input};
+use crate::api::output::CommandError;
+use crate::input::{Answer, IdentityInput, Input};
 use crate::node::Node;
 use crate::util::time::Time;
 
@@ -27,6 +26,23 @@ impl Node {
     pub fn handle(&mut self, now: Time, input: Input) -> Answer {
         match input {
             Input::Timeout => self.handle_timeout(now),
+            Input::ExpectJoin { timeout_ms } => {
+                self.expect_join(now, Duration::from_millis(timeout_ms));
+            }
+            Input::SkipEarlierEvents => self.skip_earlier_events(now),
+            Input::RestoreEventLedger { text } => {
+                self.input(now, |node| node.restore_event_ledger(&text));
+            }
+            Input::Log(command) => self.input(now, |node| node.command_log(command)),
+            Input::AllowCallers { connections } => self.allow_callers(now, connections),
+            Input::StreamProgress { stream } => self.handle_stream_progress(now, stream),
+            #[cfg(feature = "layers")]
+            Input::LimitTopicMemory { bytes } => {
+                let result = self.limit_topic_memory(now, bytes);
+                return Answer::Layer(result.map(|()| Bytes::new()));
+            }
+            #[cfg(not(feature = "layers"))]
+            Input::LimitTopicMemory { .. } => {}
             Input::Entropy(entropy) => self.handle_entropy(entropy),
             Input::Packet { from, packet } => self.handle_packet(now, from, packet),
             Input::SendFailed { to, error } => self.handle_send_failed(now, to, &error),
@@ -118,44 +134,9 @@ impl Node {
         layer: u8,
         command: &[u8],
     ) -> Result<Bytes, CommandError> {
-        if layer == ExtendedInput::LAYER {
-            return self.handle_extended(now, command);
-        }
         self.ask_layer(now, layer, |target, cx| {
             target.command(cx, command).map_err(CommandError::Layer)
         })
-    }
-
-    /// Handles an encoded [`ExtendedInput`], and returns its encoded result.
-    pub(crate) fn handle_extended(
-        &mut self,
-        now: Time,
-        input: &[u8],
-    ) -> Result<Bytes, CommandError> {
-        let Ok(input) = wire::decode(&Bytes::copy_from_slice(input)) else {
-            return Err(CommandError::NoLayer {
-                number: ExtendedInput::LAYER,
-            });
-        };
-        match input {
-            ExtendedInput::ExpectJoin { timeout_ms } => {
-                self.expect_join(now, Duration::from_millis(timeout_ms));
-            }
-            ExtendedInput::SkipEarlierEvents => self.skip_earlier_events(now),
-            ExtendedInput::RestoreEventLedger { text } => {
-                self.input(now, |node| node.restore_event_ledger(&text));
-            }
-            ExtendedInput::Log(command) => self.input(now, |node| node.command_log(command)),
-            ExtendedInput::AllowCallers { connections } => self.allow_callers(now, connections),
-            ExtendedInput::StreamProgress { stream } => {
-                self.handle_stream_progress(now, StreamId(stream));
-            }
-            #[cfg(feature = "layers")]
-            ExtendedInput::LimitTopicMemory { bytes } => self.limit_topic_memory(now, bytes)?,
-            #[cfg(not(feature = "layers"))]
-            ExtendedInput::LimitTopicMemory { .. } => {}
-        }
-        Ok(Bytes::new())
     }
 
     /// Handles a command or an event that concerns [member identities](crate::identity).

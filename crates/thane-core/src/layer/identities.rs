@@ -14,20 +14,20 @@ impl LayerContext<'_> {
         self.cx.requires_identities()
     }
 
-    /// Returns whether a message must be dropped because it names another member as its sender. If
-    /// so, reports the drop.
-    pub(crate) fn is_impersonation(&mut self, claimed: &str) -> bool {
-        self.cx.is_impersonation(claimed, "a layer's message")
+    /// Returns whether a message must be dropped because of the sender that it names: another member
+    /// has sent it, or that sender is outdated.
+    pub(crate) fn refuses_sender(&mut self, claimed: &str) -> bool {
+        self.cx.is_impersonation(claimed, "a layer's message") || self.cx.is_outdated(claimed)
     }
 
-    /// Passes on a decoded message, unless it names another member as its sender.
+    /// Passes on a decoded message, unless its sender is [refused](Self::refuses_sender).
     pub(crate) fn check_sender<'a, T>(
         &mut self,
         read: Result<(&'a str, T), DecodeError>,
     ) -> Result<(&'a str, T), DecodeError> {
         match read {
-            Ok((by, _)) if self.is_impersonation(by) => {
-                Err(DecodeError::Malformed("another member sent it"))
+            Ok((by, _)) if self.refuses_sender(by) => {
+                Err(DecodeError::Malformed("its sender is refused"))
             }
             other => other,
         }

@@ -97,9 +97,17 @@ impl LayerContext<'_> {
     pub(crate) fn peer_failures(&self) -> Vec<Time> {
         let failed = self.cx.table.failed().iter().map(|id| &self.cx.table[*id]);
         failed
-            .filter(|entry| has_layer(entry, self.number))
+            .filter(|entry| entry.abilities.has(Capabilities::layer(self.number)))
             .map(Entry::gone_since)
             .collect()
+    }
+
+    /// The number of live members that have the same layer, but are too old to exchange its data.
+    pub(crate) fn outdated_peers(&self) -> usize {
+        let outdated = self.cx.table.outdated();
+        outdated
+            .filter(|entry| entry.abilities.has(Capabilities::layer(self.number)))
+            .count()
     }
 
     /// All members that applications see, in any status.
@@ -112,7 +120,7 @@ impl LayerContext<'_> {
         all.map(|(_, entry)| entry.view()).collect()
     }
 
-    /// Returns whether a member is known to run without this layer. Its capabilities may be
+    /// Returns whether a member is known to exchange no data on this layer. Its capabilities may be
     /// unknown, since Serf members do not always forward them.
     pub(crate) fn lacks_layer(&self, name: &str) -> bool {
         let abilities = self
@@ -120,7 +128,7 @@ impl LayerContext<'_> {
             .table
             .find(name)
             .map_or_default(|id| self.cx.table[id].abilities);
-        abilities != Capabilities::NONE && !abilities.has(Capabilities::layer(self.number))
+        abilities != Capabilities::NONE && !abilities.shares_layer(self.number)
     }
 
     /// Whether both this node and the named member have a capability.
@@ -150,14 +158,6 @@ impl LayerContext<'_> {
     /// Whether the driver has seed names.
     pub(crate) fn has_seeds(&self) -> bool {
         self.cx.has_seeds
-    }
-
-    /// The names of live members that run the same layer but do not have a capability.
-    pub(crate) fn without(&self, ability: Capabilities) -> Vec<String> {
-        let lacking = self.entries().filter(|entry| !entry.abilities.has(ability));
-        let mut names: Vec<_> = lacking.map(|entry| entry.name.to_string()).collect();
-        names.sort_unstable();
-        names
     }
 
     /// Calls another layer of this node. Returns `None` if that layer does not run here.

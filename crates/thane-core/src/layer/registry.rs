@@ -15,7 +15,6 @@ use crate::api::notice::Subsystem;
 use crate::api::output::StreamId;
 use crate::context::Context;
 use crate::gossip::broadcast_queue::{BroadcastQueue, Message, PART_BYTES};
-use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::timers::TimerKey;
 use crate::util::formulas::retransmit_limit;
@@ -31,8 +30,6 @@ pub(crate) struct Layers {
     slots: Vec<Slot>,
     /// The number of packets that were filled while layers had messages to send.
     packets: u32,
-    /// See [`Node::use_typed_errors`](crate::Node::use_typed_errors).
-    pub(crate) has_typed_errors: bool,
 }
 
 /// A layer with its queue, timers and records.
@@ -75,7 +72,6 @@ impl Layers {
         Self {
             slots: layers.into_iter().map(slot).collect(),
             packets: 0,
-            has_typed_errors: false,
         }
     }
 
@@ -162,6 +158,9 @@ impl Layers {
         from: SocketAddr,
         heard: LayerMessage<'_>,
     ) {
+        if cx.is_outdated_address(from) {
+            return;
+        }
         let LayerMessage { layer, message } = heard;
         match self.call(cx, layer, |layer, cx| layer.on_message(cx, from, message)) {
             Some(Heard::News) => {
@@ -337,7 +336,10 @@ impl Layers {
     // ---- state exchanges ----
 
     /// The first messages of all layers in a state exchange.
-    pub(crate) fn open_sections(&mut self, cx: &mut Context) -> Vec<(u8, Bytes)> {
+    pub(crate) fn open_sections(&mut self, cx: &mut Context, peer: SocketAddr) -> Vec<(u8, Bytes)> {
+        if cx.is_outdated_address(peer) {
+            return Vec::new();
+        }
         self.numbers()
             .into_iter()
             .filter_map(|number| self.section(cx, number, None))
@@ -348,8 +350,13 @@ impl Layers {
     pub(crate) fn answer_sections(
         &mut self,
         cx: &mut Context,
+        peer: SocketAddr,
         heard: &[(u8, Bytes)],
     ) -> Vec<(u8, Bytes)> {
+        // If the peer only shares an outdated member's machine, the layers' own comparisons remain.
+        if cx.may_be_outdated(peer) {
+            return Vec::new();
+        }
         heard
             .iter()
             .filter_map(|(number, said)| self.section(cx, *number, Some(said)))
@@ -379,9 +386,9 @@ impl Layers {
     }
 }
 
-/// Whether a member has announced this layer.
+/// Whether a member exchanges data on this layer.
 pub(super) fn has_layer(entry: &Entry, number: u8) -> bool {
-    entry.abilities.has(Capabilities::layer(number))
+    entry.abilities.shares_layer(number)
 }
 
 /// Frames a layer's message as a packet part.

@@ -9,7 +9,6 @@ use super::registry::frame;
 use crate::api::output::StreamId;
 use crate::context::slow_lines::{Wards, is_slow};
 use crate::context::streams::{Purpose, Stream};
-use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 
 /// On a fast line, a conversation that moves little data is over after this long.
@@ -126,7 +125,7 @@ impl LayerContext<'_> {
     /// Like [`LayerContext::choose`], but leaves out the members on slow lines, unless all are slow.
     pub(crate) fn choose_fast(&mut self, count: usize) -> Vec<Arc<str>> {
         if self.wards().is_some_and(|wards| wards.has_fast_peer) {
-            self.choose_capable(count, Capabilities::NONE)
+            self.choose_reachable(count)
         } else {
             self.choose(count)
         }
@@ -147,18 +146,14 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Chooses among the reachable members with a capability. Members on slow lines are left out,
+    /// Chooses among the reachable members. Members on slow lines are left out,
     /// unless all are slow.
-    pub(crate) fn choose_capable(
-        &mut self,
-        count: usize,
-        capability: Capabilities,
-    ) -> Vec<Arc<str>> {
+    pub(crate) fn choose_reachable(&mut self, count: usize) -> Vec<Arc<str>> {
         let spares = self.wards().is_some_and(|wards| wards.has_fast_peer);
         let is_listener = self.is_reachable_listener();
         let is_wanted = |id, entry: &Entry| {
             let is_spared = spares && is_slow(entry);
-            entry.abilities.has(capability) && is_listener(id, entry) && !is_spared
+            is_listener(id, entry) && !is_spared
         };
         let chosen = self.cx.choose_with_keys(count, is_wanted);
         chosen

@@ -28,6 +28,7 @@ use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::{Layer, LayerContext, Refused, Talk};
 use crate::layers::command::{self, execute_any};
+use crate::membership::capabilities::OUTDATED_REMEDY;
 use crate::trust::grant::Role;
 use crate::util::time::Time;
 use crate::{Error, config};
@@ -157,7 +158,6 @@ struct VoterLine {
 /// A message between members.
 #[derive(Debug, PartialEq, Eq)]
 enum Message {
-    /// Older releases stop reading after the body.
     Call {
         id: u64,
         service: u8,
@@ -289,7 +289,13 @@ impl Calls {
         service: u8,
         (by, proof): (&str, &[u8]),
     ) -> Result<(), Error> {
-        if cx.is_impersonation(by) {
+        if cx.cx.is_outdated(by) {
+            return Err(Error::denied(format!(
+                "{by} runs a release before 0.1.4, which {} does not work with; {OUTDATED_REMEDY}",
+                cx.own_name()
+            )));
+        }
+        if cx.refuses_sender(by) {
             return Err(Error::denied(format!(
                 "{} received a call that falsely claims to be from {by}",
                 cx.own_name()

@@ -67,8 +67,7 @@ pub use crate::membership::cell::{CELL_TAG, CELLS_MAX, Cell, CellError, GATEWAY_
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = crate::membership::cell::LAYER;
-/// Maximum size of a request body, and of a response to or from an older release: 1 MiB, plus space
-/// for framing.
+/// Maximum size of a request body: 1 MiB, plus space for framing.
 pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
 /// Maximum size of a response: the 128 MiB that an agent's HTTP server allows, plus space for
 /// headers.
@@ -81,7 +80,6 @@ mod timer {
     pub(super) const REVIEW: u64 = 0;
     pub(super) const FEDERATE: u64 = 1;
     pub(super) const CALLS: u64 = 2;
-    pub(super) const KEEP_ALIVE: u64 = 3;
     pub(super) const MASS_FAILURE: u64 = 4;
     pub(super) const ROOT_WATCH: u64 = 10;
     pub(super) const CLOSING: u64 = 11;
@@ -154,7 +152,7 @@ impl Cells {
         distances.remove(&self.own.name);
         Links {
             outgoing: self.outbound.links(),
-            incoming: self.inbound.links(),
+            incoming: self.inbound.streams(),
             calls_outgoing: self.outbound.calls(),
             calls_incoming: self.inbound.calls(),
             distances,
@@ -228,7 +226,6 @@ impl Layer for Cells {
             timer::SUBSCRIBERS => self.notify_subscribers(cx),
             timer::CALLS => self.calls_due(cx),
             timer::FLUSH => {}
-            timer::KEEP_ALIVE => self.keep_alive(cx),
             _ => self.mass_failure.tick(cx),
         }
         self.finish_input(cx);
@@ -264,7 +261,7 @@ impl Layer for Cells {
             }
             Command::Cancel { id } => self.cancel(cx, Caller::Application(id)),
             Command::Part { stream, bytes } => self.answer_part(cx, stream, bytes),
-            Command::Answer { stream, answer } => self.answer(cx, stream, answer),
+            Command::Answer { stream, answer } => self.answer(stream, answer),
         }
         self.finish_input(cx);
         Ok(Bytes::new())

@@ -98,10 +98,8 @@ pub struct ConsistentStore {
     delays: BTreeMap<Arc<str>, LockDelay>,
     /// The keys that each session holds as locks.
     locks: BTreeSet<(SessionId, Arc<str>)>,
-    /// The capacity in bytes, or 0 if the store has the fixed limits of earlier releases.
+    /// The capacity in bytes, or 0 if the store has the fixed limits of Thane 0.1.1.
     capacity: u64,
-    /// Whether a replica with those limits would have come to a different state.
-    has_outgrown_fixed_limits: bool,
     /// The size of the full store, if this one is [partial].
     totals: Option<Totals>,
     /// The parts that may be read, unless all may.

@@ -404,7 +404,7 @@ impl Layer for Handover {
     fn on_message(&mut self, cx: &mut LayerContext<'_>, _: SocketAddr, message: &[u8]) -> Heard {
         match wire::decode(&Bytes::copy_from_slice(message)) {
             Ok(Message::Request(Request { by, .. }) | Message::Response(Response { by, .. }))
-                if cx.is_impersonation(&by) => {}
+                if cx.refuses_sender(&by) => {}
             Ok(Message::Request(request)) => self.respond(cx, &request),
             Ok(Message::Response(response)) => self.handle_response(cx, &response),
             Err(wire::UNKNOWN) => {}

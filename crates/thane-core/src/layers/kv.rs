@@ -74,10 +74,10 @@ pub use self::view::{Update, View, Watch};
 pub use self::write::{Dot, Kind};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
-pub use crate::compat::v0_1_1::SET_ASIDE_PREFIX;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::layers::command::execute_any;
 use crate::layers::replication::{Custody, PeerState};
+pub use crate::migrate::v0_1_1::SET_ASIDE_PREFIX;
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 18;

@@ -441,7 +441,7 @@ impl Layer for Topics {
                     ClaimResult::False => Heard::Malformed,
                 }
             }
-            Ok(Packet::Bundle { by, .. }) if cx.is_impersonation(&by) => Heard::ForUsAlone,
+            Ok(Packet::Bundle { by, .. }) if cx.refuses_sender(&by) => Heard::ForUsAlone,
             Ok(Packet::Bundle { by, parts }) => match self.bundle(cx, &by, parts) {
                 Ok(()) => Heard::ForUsAlone,
                 Err(_malformed) => Heard::Malformed,

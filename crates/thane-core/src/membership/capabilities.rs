@@ -12,6 +12,12 @@ use std::ops::{BitOr, Deref};
 /// Number of version bytes that Serf reads.
 const SERF_BYTES: usize = 6;
 
+/// The bits from this one up announce layers.
+const FIRST_LAYER: u32 = 16;
+/// What to do about a member that [is outdated](Capabilities::is_outdated).
+pub const OUTDATED_REMEDY: &str =
+    "upgrade all agents to 0.1.4 first, or stop them all and upgrade them together";
+
 /// A set of capabilities.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct Capabilities(pub(crate) u64);
@@ -31,9 +37,7 @@ impl Capabilities {
     /// Has an [identity](crate::identity): accepts TLS, and signs its announcements. The node sets
     /// this capability automatically.
     pub const IDENTITY: Self = Self(1 << 4);
-    /// Forgets the store's old writers, as Thane 0.1.1 does. Such a member stops forgetting while
-    /// it sees a member without this capability, so a node should not announce it.
-    pub const FORGETS: Self = Self(1 << 5);
+    // Bit 5 must stay clear: it makes 0.1.4 distrust the deletions of this member.
     /// Checks that a peer belongs to the same cluster before it reconnects, and tells a
     /// reconnecting peer whether it remembers that peer.
     pub const RECONNECT_GUARD: Self = Self(1 << 6);
@@ -43,27 +47,20 @@ impl Capabilities {
     pub const OBSERVERS: Self = Self(1 << 7);
     /// Checks its clients' tokens against the cluster's policies.
     pub const ENFORCES_ACL: Self = Self(1 << 8);
-    /// Replicates policies, but does not apply them to its clients. Earlier releases announce
-    /// neither this nor [`Self::ENFORCES_ACL`].
+    /// Replicates policies, but does not apply them to its clients. A member without
+    /// policies announces neither this nor [`Self::ENFORCES_ACL`].
     pub const IGNORES_ACL: Self = Self(1 << 9);
-    /// Never forgets a writer of the store, and records what each write replaces. With members that
-    /// do the same, it compares only the live state of topics.
-    pub const KEEPS_WRITERS: Self = Self(1 << 10);
-    /// Applies the capacity that the voters have set for the consistent keys. The same release
-    /// introduced both.
-    pub const APPLIES_CAPACITY: Self = Self::KEEPS_WRITERS;
+    /// Never forgets a writer of the store. Only 0.1.4 tests for this.
+    const KEEPS_WRITERS: Self = Self(1 << 10);
     /// Accepts packets over TCP.
     pub const TUNNELS: Self = Self(1 << 11);
     /// Receives no UDP packets, so other members should use TCP. The node sets and withdraws this
     /// capability automatically.
     pub const NO_UDP: Self = Self(1 << 12);
-    /// Sends and receives busy topics over lasting connections, if it has topics at all.
-    pub const FEEDS: Self = Self(1 << 13);
-    /// Forwards updates along the observers' ring. The same release introduced both.
-    pub const RING_GOSSIP: Self = Self::FEEDS;
-    /// Checks the [log](crate::cluster_log) of the data that it receives. The same release introduced
-    /// this, for members with topics.
-    pub const CHECKS_LOGS: Self = Self(Self::FEEDS.0 | Self::layer(16).0);
+    /// Forwards updates along the observers' ring. To 0.1.4, it also announces the feeds of topics.
+    pub const RING_GOSSIP: Self = Self(1 << 13);
+    /// Checks the [log](crate::cluster_log) of the data that it receives, as members with topics do.
+    pub const CHECKS_LOGS: Self = Self(Self::RING_GOSSIP.0 | Self::layer(16).0);
     /// Spares the members that announce [`Self::SLOW_LINE`], and sends them updates on behalf of all
     /// others.
     pub const SPONSORS: Self = Self(1 << 14);
@@ -89,7 +86,7 @@ impl Capabilities {
             | Self::RECONNECT_GUARD.0
             | Self::OBSERVERS.0
             | Self::TUNNELS.0
-            | Self::FEEDS.0
+            | Self::RING_GOSSIP.0
             | Self::SPONSORS.0,
     );
 
@@ -102,6 +99,17 @@ impl Capabilities {
     /// Returns whether this set contains every capability in `others`.
     pub const fn has(self, others: Self) -> bool {
         self.0 & others.0 == others.0
+    }
+
+    /// Returns whether a member with these capabilities has layers, but runs a release before 0.1.4.
+    /// That release introduced [`Self::SPONSORS`].
+    pub const fn is_outdated(self) -> bool {
+        self.0 >> FIRST_LAYER != 0 && !self.has(Self::SPONSORS)
+    }
+
+    /// Returns whether a member with these capabilities exchanges data on this layer.
+    pub(crate) const fn shares_layer(self, number: u8) -> bool {
+        self.has(Self::layer(number)) && !self.is_outdated()
     }
 
     /// Returns this set without the capabilities in `others`.

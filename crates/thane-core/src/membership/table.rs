@@ -43,6 +43,9 @@ pub(crate) struct Table {
     failed: Vec<MemberId>,
     /// Members with status left, in the order in which they left.
     left: Vec<MemberId>,
+    /// The members that have announced an outdated release, and whether that was reported. They
+    /// may have been removed since.
+    outdated: Vec<(MemberId, bool)>,
     /// The number of members with status alive.
     status_alive: usize,
     /// The number of members with any status.
@@ -64,6 +67,7 @@ impl Table {
             suspect: 0,
             failed: Vec::new(),
             left: Vec::new(),
+            outdated: Vec::new(),
             status_alive: 0,
             with_status: 0,
             version: 0,
@@ -97,7 +101,37 @@ impl Table {
         self.by_name
             .insert(heard.name, id, |id| name_in(chunks, id));
         self.enter_ring(id, rng);
+        self.note_release(id);
         id
+    }
+
+    fn note_release(&mut self, id: MemberId) {
+        let place = self.outdated.iter().position(|(other, _)| *other == id);
+        match (place, self[id].abilities.is_outdated()) {
+            (None, true) => self.outdated.push((id, false)),
+            (Some(at), false) => _ = self.outdated.remove(at),
+            (None, false) | (Some(_), true) => {}
+        }
+    }
+
+    /// The live members whose release is too old to exchange data with.
+    pub(crate) fn outdated(&self) -> impl Iterator<Item = &Entry> {
+        let entries = self.outdated.iter().filter_map(|(id, _)| self.get(*id));
+        entries.filter(|entry| entry.is_live())
+    }
+
+    /// Returns the names of those [members](Table::outdated) that no earlier call has returned.
+    pub(crate) fn take_newly_outdated(&mut self) -> Vec<Arc<str>> {
+        let mut outdated = std::mem::take(&mut self.outdated);
+        outdated.retain(|(id, _)| self.get(*id).is_some());
+        let mut names = Vec::new();
+        for (id, is_reported) in &mut outdated {
+            if self[*id].is_live() && !std::mem::replace(is_reported, true) {
+                names.push(self[*id].name.clone());
+            }
+        }
+        self.outdated = outdated;
+        names
     }
 
     /// Reserves capacity for `members` in total.
@@ -116,6 +150,7 @@ impl Table {
         if !known.is(heard) {
             let identity = identify(self.interner.as_ref(), Some(known), heard);
             self[id].set_identity(identity);
+            self.note_release(id);
         }
     }
 

@@ -15,20 +15,6 @@ impl Node {
         });
     }
 
-    /// Makes the built-in layers report [`CommandError::Typed`], which has a kind, instead of
-    /// [`CommandError::Layer`].
-    ///
-    /// This is opt-in because applications match on `Layer`. It affects no decisions, so recordings
-    /// do not include it.
-    pub fn use_typed_errors(&mut self) {
-        self.layers.has_typed_errors = true;
-    }
-
-    /// Whether [`Node::use_typed_errors`] was called.
-    pub fn has_typed_errors(&self) -> bool {
-        self.layers.has_typed_errors
-    }
-
     /// Returns the layer of this type, if it runs here.
     #[cfg(feature = "layers")]
     pub(crate) fn layer<L: Layer>(&self) -> Option<&L> {
@@ -42,13 +28,8 @@ impl Node {
         number: u8,
         ask: impl FnOnce(&mut dyn Layer, &mut LayerContext<'_>) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
-        match self.input(now, |node| node.layers.call(&mut node.cx, number, ask)) {
-            Some(Err(CommandError::Typed(error))) if !self.has_typed_errors() => {
-                Err(CommandError::Layer(error.to_string()))
-            }
-            Some(answer) => answer,
-            None => Err(CommandError::NoLayer { number }),
-        }
+        self.input(now, |node| node.layers.call(&mut node.cx, number, ask))
+            .unwrap_or(Err(CommandError::NoLayer { number }))
     }
 
     /// Reports the result of writing the record for [`Output::Keep`](crate::Output::Keep).

@@ -126,7 +126,7 @@ impl Node {
         required: Requirement,
         op: Option<OpId>,
     ) {
-        // Serf members and earlier releases report no seeds.
+        // Serf members report no seeds.
         let seeds: PeerSeeds = trailer::read(remote, Trailer::Seeds).unwrap_or_default();
         // The cell guard rejects a peer in another cell, and learns from the attempt that the peer
         // has moved there.

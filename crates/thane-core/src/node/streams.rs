@@ -48,6 +48,7 @@ impl Node {
         }
         let purpose = stream.purpose.clone();
         let begun = stream.begun;
+        let peer = stream.peer;
         self.cx.note_connected(id, begun);
         let is_probe = matches!(
             purpose,
@@ -83,7 +84,7 @@ impl Node {
             Purpose::Compare { target, events } => {
                 handshake::send_records_first(&mut self.cx, id);
                 let body = self.digest_request(events.clone());
-                let mut sections = self.layers.open_sections(&mut self.cx);
+                let mut sections = self.layers.open_sections(&mut self.cx, peer);
                 if !sections.is_empty() {
                     sections.push(Turn::receiver(target));
                 }
@@ -137,7 +138,7 @@ impl Node {
     // ---- inbound ----
 
     /// How many inbound streams this node accepts beyond its usual limit. The number grows as
-    /// members use the [additional connections](crate::ExtendedInput::AllowCallers) for their calls,
+    /// members use the [additional connections](crate::Input::AllowCallers) for their calls,
     /// so strangers cannot raise it. It never falls.
     pub const fn extra_streams(&self) -> usize {
         self.cx.extra_streams

@@ -1,9 +1,12 @@
 //! Encoding of inputs: a number for the kind, followed by its values.
 
 use bytes::Bytes;
+use thane_wire::wire::{self, wire};
 
 use super::values::{Reader, Taken, Value, fields, malformed, variants};
+use crate::api::output::StreamId;
 use crate::api::query::{KeyCommand, QueryEnd, QueryParams};
+use crate::cluster_log::LogCommand;
 use crate::input::Input;
 use crate::node::{Prune, Replay, StreamFailure};
 
@@ -52,10 +55,68 @@ fields! {
     QueryParams { filter_nodes, filter_tags, request_ack, relay_factor, timeout, end }
 }
 
+/// The number that addresses the node itself in a recorded command.
+const NODE: u8 = 0;
+
+/// The inputs that are recorded as commands to [`NODE`], in msgpack.
+enum NodeCommand {
+    ExpectJoin { timeout_ms: u64 },
+    StreamProgress { stream: u64 },
+    LimitTopicMemory { bytes: u64 },
+    Log(LogCommand),
+    AllowCallers { connections: u32 },
+    SkipEarlierEvents,
+    RestoreEventLedger { text: String },
+}
+
+wire! {
+    enum NodeCommand {
+        64 ExpectJoin { timeout_ms },
+        65 StreamProgress { stream },
+        66 LimitTopicMemory { bytes },
+        67 Log(command),
+        68 AllowCallers { connections },
+        69 SkipEarlierEvents,
+        75 RestoreEventLedger { text }
+    }
+}
+
+impl NodeCommand {
+    fn of(input: &Input) -> Option<Self> {
+        Some(match *input {
+            Input::ExpectJoin { timeout_ms } => Self::ExpectJoin { timeout_ms },
+            Input::StreamProgress { stream } => Self::StreamProgress { stream: stream.0 },
+            Input::LimitTopicMemory { bytes } => Self::LimitTopicMemory { bytes },
+            Input::Log(ref command) => Self::Log(command.clone()),
+            Input::AllowCallers { connections } => Self::AllowCallers { connections },
+            Input::SkipEarlierEvents => Self::SkipEarlierEvents,
+            Input::RestoreEventLedger { ref text } => {
+                Self::RestoreEventLedger { text: text.clone() }
+            }
+            _ => return None,
+        })
+    }
+
+    fn into_input(self) -> Input {
+        match self {
+            Self::ExpectJoin { timeout_ms } => Input::ExpectJoin { timeout_ms },
+            Self::StreamProgress { stream } => Input::StreamProgress {
+                stream: StreamId(stream),
+            },
+            Self::LimitTopicMemory { bytes } => Input::LimitTopicMemory { bytes },
+            Self::Log(command) => Input::Log(command),
+            Self::AllowCallers { connections } => Input::AllowCallers { connections },
+            Self::SkipEarlierEvents => Input::SkipEarlierEvents,
+            Self::RestoreEventLedger { text } => Input::RestoreEventLedger { text },
+        }
+    }
+}
+
 fn put_layer_command(input: &Input, out: &mut Vec<u8>) {
-    input
-        .layer_command()
-        .expect("invariant: the input is a layer's command")
+    let to_node = NodeCommand::of(input).map(|command| (NODE, wire::encode(&command).into()));
+    to_node
+        .or_else(|| input.layer_command())
+        .expect("invariant: the input is a command to the node or to a layer")
         .put(out);
 }
 
@@ -63,6 +124,11 @@ fn put_layer_command(input: &Input, out: &mut Vec<u8>) {
 /// bytes are passed on for the layer to reject.
 fn get_layer_command(from: &mut Reader<'_>) -> Taken<Input> {
     let (layer, command): (u8, Bytes) = Value::get(from)?;
+    if layer == NODE
+        && let Ok(command) = wire::decode::<NodeCommand>(&command)
+    {
+        return Ok(command.into_input());
+    }
     #[cfg(feature = "layers")]
     if let Some(input) = Input::from_built_in_command(layer, &command) {
         return Ok(input);

@@ -281,10 +281,14 @@ impl<'a> Replay<'a> {
 
 /// Briefly describes an input.
 fn describe(input: &Input) -> String {
-    if let Some(input) = input.extended() {
-        return input.describe();
-    }
     match input {
+        Input::ExpectJoin { timeout_ms } => format!("expect a join within {timeout_ms} ms"),
+        Input::StreamProgress { stream } => format!("stream {} is still sending", stream.0),
+        Input::AllowCallers { connections } => format!("allow {connections} more callers"),
+        Input::SkipEarlierEvents => "skip the events from before the first join".to_owned(),
+        Input::RestoreEventLedger { .. } => "restore the ledger of user events".to_owned(),
+        Input::Log(command) => format!("Raft log: {command:?}"),
+        Input::LimitTopicMemory { bytes } => format!("limit topics to {bytes} bytes"),
         Input::Entropy(_) => "fresh entropy".to_owned(),
         Input::Timeout => "time passed".to_owned(),
         Input::Packet { from, packet } => format!("a packet of {} bytes from {from}", packet.len()),

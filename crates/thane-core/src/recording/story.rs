@@ -2,8 +2,8 @@
 
 use super::frames::Piece;
 use super::{End, Happening, Header, Recording, RecordingError};
-use crate::compat::v0_1_0::MessageObserver;
 use crate::input::Input;
+use crate::migrate::v0_1_0::MessageObserver;
 use crate::node::codec;
 use crate::util::time::Time;
 

@@ -8,7 +8,7 @@ use thiserror::Error;
 use super::built_in::is_enabled;
 use crate::api::identity::Mode;
 use crate::config::Config;
-use crate::input::{Answer, ExtendedInput, IdentityInput, Input};
+use crate::input::{Answer, IdentityInput, Input};
 use crate::layers::handover;
 use crate::layers::kv::{self, command::KvCommand};
 use crate::layers::operator::{self, command::OperatorCommand};
@@ -44,11 +44,11 @@ pub struct Startup {
     pub operator_keys: Vec<PublicKey>,
     /// The member's [identity](crate::identity), unless identities are off.
     pub identity: Option<(Identity, Mode)>,
-    /// How long the layers wait for a join. See [`ExtendedInput::ExpectJoin`].
+    /// How long the layers wait for a join. See [`Input::ExpectJoin`].
     pub join_timeout: Option<Duration>,
-    /// See [`ExtendedInput::SkipEarlierEvents`].
+    /// See [`Input::SkipEarlierEvents`].
     pub skips_earlier_events: bool,
-    /// See [`ExtendedInput::LimitTopicMemory`]. The limit already applies while rows are restored.
+    /// See [`Input::LimitTopicMemory`]. The limit already applies while rows are restored.
     pub topic_memory: Option<u64>,
     layers: Vec<u8>,
     hands_over: bool,
@@ -116,7 +116,7 @@ impl Startup {
         if let Some(bytes) = self.topic_memory
             && self.layers.contains(&topics::NUMBER)
         {
-            send(ExtendedInput::LimitTopicMemory { bytes }.into())?;
+            send(Input::LimitTopicMemory { bytes })?;
         }
         let mut has_replicas = false;
         for &layer in &self.layers {
@@ -155,10 +155,10 @@ impl Startup {
             && !self.layers.is_empty()
         {
             let timeout_ms = milliseconds(timeout);
-            send(ExtendedInput::ExpectJoin { timeout_ms }.into())?;
+            send(Input::ExpectJoin { timeout_ms })?;
         }
         if self.skips_earlier_events {
-            send(ExtendedInput::SkipEarlierEvents.into())?;
+            send(Input::SkipEarlierEvents)?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The signature of an announcement.
 //!
-//! It follows the six version bytes and the capabilities, which are padded to eight bytes. Serf and
-//! earlier releases ignore it. They forward it in gossip, but drop it in state exchanges.
+//! It follows the six version bytes and the capabilities, which are padded to eight bytes. Serf
+//! ignores it, and forwards it in gossip, but drops it in state exchanges.
 
 use thane_wire::gossip::{Alive, ip_bytes, ip_from_bytes};
 use thane_wire::wire::Writer;

@@ -150,7 +150,7 @@ impl Grant {
 
     /// Creates a grant for every name that is not a voter's, with the role [`Role::Locks`]. A name
     /// is a voter's on each member that knows a join token for it with the role [`Role::Voter`], so
-    /// voters can be added after the grant is signed. Earlier releases admit every name.
+    /// voters can be added after the grant is signed.
     pub fn for_non_voters() -> Self {
         Self {
             names: "*".to_owned(),
@@ -271,8 +271,7 @@ pub fn close_token_keeping_messages<'a>(
 }
 
 /// Like [`close_token_keeping_messages`], for any number of members. A list that is too long for
-/// one record is divided into 256 parts, each of which takes effect by itself. Earlier releases
-/// ignore parts, and leave the token open.
+/// one record is divided into 256 parts, each of which takes effect by itself.
 ///
 /// # Errors
 /// If there are millions of members.
@@ -345,7 +344,7 @@ pub(super) fn member_hash(name: &str, key: &PublicKey) -> [u8; 32] {
     sha256(&name_and_key(name, key))
 }
 
-/// This never equals a [`member_hash`], so earlier releases ignore such an entry.
+/// This never equals a [`member_hash`], so both kinds of entries can share a list.
 pub(super) fn publisher_hash(name: &str, key: &PublicKey) -> [u8; 32] {
     sha256(&[&name_and_key(name, key)[..], b"publisher"].concat())
 }

@@ -1,7 +1,7 @@
 //! User events that reach a node without a snapshot around its first join.
 
 use bytes::Bytes;
-use thane_core::{Event, ExtendedInput, Node, Replay, Seed};
+use thane_core::{Event, Input, Node, Replay, Seed};
 use thane_wire::gossip;
 use thane_wire::serf::{SerfMessage, UserEvent};
 
@@ -31,7 +31,7 @@ fn restart(net: &mut Net) {
     bench.node = Node::new(lan(RETURNER), Seed::from(901), net.now).unwrap();
     bench.now = net.now;
     bench.clear();
-    let input = ExtendedInput::SkipEarlierEvents.into();
+    let input = Input::SkipEarlierEvents;
     bench.node.handle(net.now, input);
     net.nodes[RETURNER] = bench;
     net.down.remove(&RETURNER);

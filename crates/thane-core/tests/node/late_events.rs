@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thane_core::snapshot::{Record, SeenEvent, SnapshotLog};
 use thane_core::{
-    Capabilities, CommandError, Config, Event, ExtendedInput, Prune, Replay, Status, UserEvent,
+    Capabilities, CommandError, Config, Event, Input, Prune, Replay, Status, UserEvent,
 };
 
 use crate::net::{Net, lan};
@@ -110,8 +110,8 @@ fn restart(net: &mut Net, at: usize) {
     let earlier = std::mem::take(&mut net.nodes[at].events);
     start_with(net, at, log.restored(""));
     if let Some(text) = log.ledger_text() {
-        let input = ExtendedInput::RestoreEventLedger { text };
-        net.nodes[at].node.handle(net.now, input.into());
+        let input = Input::RestoreEventLedger { text };
+        net.nodes[at].node.handle(net.now, input);
     }
     net.nodes[at].events = earlier;
     net.run(ms(3_000));

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use thane_core::cluster_log::LogCommand;
 use thane_core::snapshot::{Peer, Restored};
-use thane_core::{Config, Event, ExtendedInput, Status, StopReason};
+use thane_core::{Config, Event, Input, Status, StopReason};
 use thane_wire::gossip::NodeStateKind;
 
 use super::net::{Net, lan};
@@ -296,7 +296,7 @@ fn a_restarted_node_does_not_take_a_copy_for_the_original() {
             topics: true,
             ..lan(0)
         });
-        bench.node.handle(bench.now, ExtendedInput::Log(log).into());
+        bench.node.handle(bench.now, Input::Log(log));
         let former = vec![Peer {
             name: "db".into(),
             addr: addr_of(50),

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use thane_core::recording::{Header, Recorder, Replay};
 use thane_core::{
-    Answer, Capabilities, Config, ExtendedInput, Freshness, Input, Node, Seed, Startup,
-    StartupError, Time, kv, operator, services, topics,
+    Answer, Capabilities, Config, Freshness, Input, Node, Seed, Startup, StartupError, Time, kv,
+    operator, services, topics,
 };
 
 use crate::support::{Bench, addr_of, quiet};
@@ -83,10 +83,9 @@ fn unreadable_rows_fail_the_start() {
 #[test]
 fn an_input_of_a_later_release_is_rejected() {
     let input = Input::Layer {
-        layer: ExtendedInput::LAYER,
+        layer: 0,
         command: vec![127, 1].into(),
     };
-    assert_eq!(input.extended(), None);
     assert!(matches!(
         node().handle(Time::ZERO, input),
         Answer::Layer(Err(_))
@@ -101,7 +100,7 @@ fn a_driver_with_its_own_start_sequence_loads_only_if_it_expects_a_cluster() {
     let timeout_ms = thane_core::milliseconds(JOIN_TIMEOUT);
     bench
         .node
-        .handle(bench.now, ExtendedInput::ExpectJoin { timeout_ms }.into());
+        .handle(bench.now, Input::ExpectJoin { timeout_ms });
     assert_eq!(freshness(&bench.node), Freshness::Loading);
     bench.run(2 * JOIN_TIMEOUT);
     assert_eq!(freshness(&bench.node), Freshness::Loading);

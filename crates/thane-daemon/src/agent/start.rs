@@ -357,7 +357,6 @@ async fn start_node(
     let mut builder = Node::builder()
         .own_thread()
         .insecure(settings.config.bool(keys::INSECURE))
-        .typed_errors(true)
         .rejoin_after_leave(settings.rejoin_after_leave)
         .tags(tags)
         .profile(place.profile)

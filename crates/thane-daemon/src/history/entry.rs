@@ -203,7 +203,7 @@ impl Entry {
     pub(super) fn classify(&mut self) {
         let has_own_cause = self.kind == Kind::AgentDown || Kind::ABSENCES.contains(&self.kind);
         if has_own_cause && self.reason.is_none() {
-            self.reason = crate::compat::v0_1_3::reason_of(&self.cause);
+            self.reason = crate::migrate::v0_1_3::reason_of(&self.cause);
         }
     }
 

@@ -71,7 +71,7 @@ pub(super) fn routes(api: &mut Routes) {
         .rpc("change-session renew-session")
         .details(
             "The leader checks the locks, however far this agent's replica is behind. The header \
-             `X-Thane-Locks-Checked` distinguishes this from earlier releases.",
+             `X-Thane-Locks-Checked` confirms that.",
         )
         .query(
             "lock",

@@ -8,8 +8,8 @@ use thane::{
     CollectExt, Error, ErrorCode, Freshness, Key, KeyCommand, KeyReport, MemberFilter, Node,
 };
 use thane_term::format::some_of;
-use thane_wire::legacy_errors::is_empty_keyring;
 use thane_wire::rpc::{CheckKeyChange, KeyReply};
+use thane_wire::serf_errors::is_empty_keyring;
 use tracing::{info, warn};
 
 use super::{Agent, Context, Operation, View, members};

@@ -85,7 +85,7 @@ impl Operation for ChangeVoters {
                     }
                 }
                 change @ Change::Remove(_) => change_voters(node, &card, group, change).await?,
-                change @ Change::Resize(_) => return resize(node, group, change).await,
+                change @ Change::Resize(_) => return ask(node, group, change).await,
             }
         }
         Ok(())
@@ -182,20 +182,6 @@ async fn ask(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
             "unexpected response from the voters: {other:?}; this is a bug in Thane, please report \
              it"
         ))),
-    }
-}
-
-/// A leader of an earlier release cannot decode the request, so it cannot say why it refuses.
-async fn resize(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
-    let Err(error) = ask(node, group, change).await else {
-        return Ok(());
-    };
-    match node.members_with_fixed_capacity().await.first() {
-        Some(member) if error.kind() != ErrorKind::Conflict => Err(Error::conflict(format!(
-            "the capacity cannot change while members such as {member} run an earlier release; \
-             upgrade them first ({error})"
-        ))),
-        _ => Err(error),
     }
 }
 

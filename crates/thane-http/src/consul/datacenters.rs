@@ -13,7 +13,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use thane::Error;
 use thane::access::{Attempt, ClientService, Principal};
-use thane::cells::{BODY_BYTES_MAX, CallError, Cells, RESPONSE_BYTES_MAX, Serving, service};
+use thane::cells::{BODY_BYTES_MAX, CallError, RESPONSE_BYTES_MAX, Serving};
 use tower_service::Service as _;
 
 use super::access;
@@ -51,8 +51,6 @@ const FORWARDED: [&str; 12] = [
 const CONSISTENT: [&str; 3] = ["/v1/kv", "/v1/session/", "/v1/txn"];
 /// The paths that list the instances of a service.
 const INSTANCE_LISTS: [&str; 3] = ["/v1/catalog/service/", "/v1/health/service/", "/v1/sd/"];
-/// The error with which earlier releases reject a path that they do not serve to other cells.
-const UNKNOWN_TO_OLDER_RELEASE: &str = "this is no request for a datacenter";
 
 #[derive(Serialize, Deserialize)]
 struct RequestHead {
@@ -104,28 +102,6 @@ fn reports_no_instances(path: &str, body: &[u8]) -> bool {
         return serde_json::from_slice(body).is_ok_and(|Executed { nodes }| nodes.is_empty());
     }
     INSTANCE_LISTS.iter().any(|prefix| path.starts_with(prefix)) && body.trim_ascii() == b"[]"
-}
-
-/// Sends a GET request to a cell, and returns the status and the body of the response.
-pub(super) async fn get(
-    cells: &Cells,
-    cell: &str,
-    uri: String,
-    timeout: Duration,
-) -> Result<(u16, Body), Error> {
-    let message = encode(
-        &RequestHead {
-            method: "GET".to_owned(),
-            uri,
-            is_fallback: true,
-        },
-        &[],
-    );
-    let response = cells
-        .call_repeatable(cell, service::HTTP, message, timeout)
-        .await?;
-    let (ResponseHead { status, .. }, body) = decode(&response)?;
-    Ok((status, body))
 }
 
 impl Api {
@@ -244,12 +220,6 @@ impl Api {
                 CallError::Unreached(reason) => {
                     ApiError::internal(format!("No path to datacenter: {reason}"))
                 }
-                CallError::Failed(reason) if reason == UNKNOWN_TO_OLDER_RELEASE => {
-                    ApiError::internal(format!(
-                        "Datacenter {cell} runs an older release that cannot serve this \
-                                 request; upgrade its agents"
-                    ))
-                }
                 other => ApiError::internal(format!("Datacenter {cell}: {other}")),
             })?;
         let (ResponseHead { status, headers }, body) =
@@ -290,7 +260,7 @@ impl Api {
                     let body = to_bytes(body, BODY_BYTES_MAX)
                         .await
                         .map_err(|error| error.to_string())?;
-                    // Earlier releases forward session requests without this check.
+                    // The other cell may have forwarded the request without this check.
                     ensure_session_names_node(uri.split('?').next().unwrap_or_default(), &body)
                         .map_err(|refusal| refusal.text)?;
                     let request = Request::builder()

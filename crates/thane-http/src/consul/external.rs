@@ -1,9 +1,7 @@
 //! `catalog/register` and `catalog/deregister`.
 //!
 //! Any agent can directly change external services and the records of failed members. Only a live
-//! member itself can change its records, so two kinds of requests are forwarded to it: new tags for
-//! one of its services, and changes to an external node that it announces because it runs an
-//! earlier release.
+//! member itself can change its records, so new tags for one of its services are forwarded to it.
 
 use std::time::Duration;
 
@@ -15,7 +13,7 @@ use axum::routing::put;
 use bytes::Bytes;
 use thane::Node;
 use thane::access::{Kind, Need, Principal};
-use thane::calls::{CATALOG_SERVICE, Call, CallError, FORMER_CATALOG_SERVICE};
+use thane::calls::{CATALOG_SERVICE, Call};
 use thane::services::external::{Part, Registration};
 use thane::services::{Index, Service, Subject};
 use thane_services::definition::request::{self, CatalogChange};
@@ -47,47 +45,11 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/catalog/deregister", route(Action::Deregister))
 }
 
-/// The first byte of a forwarded request.
+/// The kind of a request, and its first byte if it is forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
     Register = 1,
-    Deregister = 2,
-}
-
-/// The catalog nodes that match the node name in a request.
-#[derive(Debug, Default)]
-struct Targets {
-    member: Option<Member>,
-    is_external: bool,
-    /// The live members that run an earlier release and announce an external node with that name.
-    announcers: Vec<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Member {
-    Live,
-    Failed,
-}
-
-impl Targets {
-    fn find(index: &Index, name: &str) -> Self {
-        let mut targets = Self::default();
-        for node in index.nodes_named(name) {
-            let has_failed = index.has_failed(&node.owner);
-            if node.is_member() {
-                targets.member = Some(if has_failed {
-                    Member::Failed
-                } else {
-                    Member::Live
-                });
-            } else if node.is_external() {
-                targets.is_external = true;
-            } else if !has_failed {
-                targets.announcers.push(node.owner.to_string());
-            }
-        }
-        targets
-    }
+    Deregister,
 }
 
 async fn handle(
@@ -121,40 +83,34 @@ async fn handle(
     if principal.is_checked() {
         principal.require_all(&needs(&services.catalog().read(), action, &change))?;
     }
-    let Targets {
-        member,
-        is_external,
-        mut announcers,
-    } = Targets::find(&services.catalog().read(), name);
-    announcers.retain(|announcer| announcer != node.name());
-
-    match (action, member) {
-        (Action::Register, Some(Member::Failed)) => {
-            return Err(ApiError::internal(format!(
-                "{name} is a member that has failed; deregister the node before you use its name \
-                 for an external one"
-            )));
-        }
-        (Action::Register, Some(Member::Live)) if name != node.name() => {
-            announcers = vec![name.to_owned()];
-        }
-        (Action::Register, None) if !is_external && !announcers.is_empty() => {}
-        _ => apply(node, api.registry(), action, change.clone()).await?,
+    let (is_member, has_failed) = {
+        let index = services.catalog().read();
+        let member = index.nodes_named(name).find(|node| node.is_member());
+        (
+            member.is_some(),
+            member.is_some_and(|it| index.has_failed(&it.owner)),
+        )
+    };
+    if action == Action::Deregister || !is_member || name == node.name() {
+        apply(node, api.registry(), action, change).await?;
+        return blocking::json(&true);
     }
-    for member in &announcers {
-        forward(node, member, action, &body).await?;
+    if has_failed {
+        return Err(ApiError::internal(format!(
+            "{name} is a member that has failed; deregister the node before you use its name for \
+             an external one"
+        )));
     }
-    if !announcers.is_empty() {
-        let mut changes = services.catalog().watch(Subject::Node(name.into()));
-        let arrived = async {
-            while !has_arrived(&services.catalog().read(), action, &change)
-                && changes.changed().await.is_ok()
-            {}
-        };
-        // The change has been applied even if this times out. A later change may already have
-        // replaced it.
-        _ = tokio::time::timeout(ARRIVAL_TIMEOUT, arrived).await;
-    }
+    forward(node, name, &body).await?;
+    let mut changes = services.catalog().watch(Subject::Node(name.into()));
+    let arrived = async {
+        while !has_arrived(&services.catalog().read(), &change.registration)
+            && changes.changed().await.is_ok()
+        {}
+    };
+    // The change has been applied even if this times out. A later change may already have replaced
+    // it.
+    _ = tokio::time::timeout(ARRIVAL_TIMEOUT, arrived).await;
     blocking::json(&true)
 }
 
@@ -262,59 +218,21 @@ fn managed_by_agent(name: &str) -> ApiError {
     ApiError::new(StatusCode::FORBIDDEN, reason)
 }
 
-/// Whether the catalog shows the result of a forwarded change.
-fn has_arrived(index: &Index, action: Action, change: &CatalogChange) -> bool {
-    let Registration {
-        node: wanted,
-        keeps_node,
-        service,
-        checks,
-        ..
-    } = &change.registration;
-    if action == Action::Deregister {
-        return index
-            .nodes_named(&wanted.name)
-            .all(|node| node.is_member() || !index.has_part(node, &change.part()));
-    }
-    let Some(node) = index.node(&wanted.name) else {
-        return false;
-    };
-    let found = |id: &str| index.instance(node, id).map(|instance| &*instance.service);
-    if node.is_member() {
-        return service
-            .iter()
-            .all(|service| found(&service.id).is_none_or(|found| found.tags == service.tags));
-    }
-    let has_node = *keeps_node || (&node.address, &node.meta) == (&wanted.address, &wanted.meta);
-    let has_service = service.iter().all(|service| {
-        found(&service.id).is_some_and(|found| {
-            Service {
-                checks: Vec::new(),
-                ..found.clone()
-            } == *service
+/// Whether the catalog shows the tags that were forwarded to a member.
+fn has_arrived(index: &Index, wanted: &Registration) -> bool {
+    index.node(&wanted.node.name).is_some_and(|node| {
+        wanted.service.iter().all(|service| {
+            let found = index.instance(node, &service.id);
+            found.is_none_or(|found| found.service.tags == service.tags)
         })
-    });
-    let has_checks = checks.iter().all(|wanted| {
-        let present = found(&wanted.service_id).map_or(&node.checks, |service| &service.checks);
-        present
-            .iter()
-            .any(|check| (&check.id, check.health) == (&wanted.check.id, wanted.check.health))
-    });
-    has_node && has_service && has_checks
+    })
 }
 
-async fn forward(node: &Node, member: &str, action: Action, body: &[u8]) -> Result<(), ApiError> {
-    let request = Bytes::from([&[action as u8], body].concat());
-    let response = match node
-        .call(member, CATALOG_SERVICE, request.clone(), FORWARD_TIMEOUT)
-        .await
-    {
-        Err(CallError::NoService(_)) => {
-            node.call(member, FORMER_CATALOG_SERVICE, request, FORWARD_TIMEOUT)
-                .await
-        }
-        response => response,
-    };
+async fn forward(node: &Node, member: &str, body: &[u8]) -> Result<(), ApiError> {
+    let request = Bytes::from([&[Action::Register as u8], body].concat());
+    let response = node
+        .call(member, CATALOG_SERVICE, request, FORWARD_TIMEOUT)
+        .await;
     let response = response.map_err(|error| {
         ApiError::internal(format!(
             "only the agent of {member} can change this, and that failed: {error}"
@@ -333,7 +251,7 @@ async fn forward(node: &Node, member: &str, action: Action, body: &[u8]) -> Resu
 
 /// Applies the catalog changes that other members forward to this one, until the node stops. An
 /// agent runs this task even if it does not serve HTTP: other members may change the tags of its
-/// services, and earlier releases forward changes of external services to it.
+/// services.
 pub async fn answer_members(node: Node, registry: Registry) {
     let mut calls = node.answer_calls(CATALOG_SERVICE);
     while let Some(call) = calls.next().await {
@@ -347,18 +265,13 @@ pub async fn answer_members(node: Node, registry: Registry) {
 }
 
 async fn answer(node: &Node, registry: &Registry, call: &Call) -> Result<(), ApiError> {
-    let (first, body) = call.body.split_first().unwrap_or((&0, &[]));
-    let action = [Action::Register, Action::Deregister]
-        .into_iter()
-        .find(|action| *action as u8 == *first);
-    let unknown = || {
-        ApiError::not_implemented("this node's agent is too old to support the request; upgrade it")
-    };
-    apply(
-        node,
-        registry,
-        action.ok_or_else(unknown)?,
-        request::catalog_change(body)?,
-    )
-    .await
+    match call.body.split_first() {
+        Some((first, body)) if *first == Action::Register as u8 => {
+            let change = request::catalog_change(body)?;
+            apply(node, registry, Action::Register, change).await
+        }
+        _ => Err(ApiError::not_implemented(
+            "only registrations are forwarded to members",
+        )),
+    }
 }

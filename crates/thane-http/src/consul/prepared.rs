@@ -1,7 +1,6 @@
 //! `/v1/query`: prepared queries.
 
 mod document;
-mod fallback;
 
 use std::net::IpAddr;
 
@@ -15,7 +14,6 @@ use thane::access::{Kind, Level, Need, Principal};
 use thane::services::prepared::{Definition, Options, Origin, PreparedQueries, PreparedQuery};
 
 use self::document::{DnsDocument, QueryDocument};
-pub(super) use self::fallback::instances_in;
 use super::blocking::{self, Answer, Changes};
 use super::fingerprint::Fingerprint;
 use super::reads::with_age;

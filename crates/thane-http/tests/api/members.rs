@@ -5,8 +5,6 @@ use std::time::{Duration, Instant};
 use crate::replay::agent::Agent;
 use crate::replay::client::{Request, ask};
 use serde_json::{Value, json};
-use thane::calls::{CATALOG_SERVICE, FORMER_CATALOG_SERVICE};
-use thane::services::{NodeRecord, Record, RecordId, Write};
 use thane_test_support::{ensure, wait_for_async};
 
 async fn pair() -> (Agent, Agent) {
@@ -112,62 +110,6 @@ async fn any_agent_changes_an_external_service() {
     assert_eq!(put(&b, "/v1/catalog/deregister", &from_go).await.0, 200);
     until(&b, "/v1/catalog/nodes", |body| {
         body.as_array().unwrap().len() == 2
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn changes_to_a_node_that_a_member_announces_itself_go_to_that_member() {
-    let (a, b) = pair().await;
-    // This is how earlier releases announce external nodes.
-    let id = RecordId {
-        node: "ext".to_owned(),
-        ..RecordId::default()
-    };
-    let record = Record::Node(NodeRecord {
-        address: "10.9.9.9".to_owned(),
-        ..NodeRecord::default()
-    });
-    let write = move |record| {
-        vec![Write {
-            id: id.clone(),
-            record,
-            private: bytes::Bytes::new(),
-        }]
-    };
-    b.node.services().write(write(Some(record))).await.unwrap();
-    until(&a, "/v1/catalog/node/ext", |found| !found.is_null()).await;
-    let mut calls = b.node.answer_calls(CATALOG_SERVICE);
-    let services = b.node.services();
-    tokio::spawn(async move {
-        let call = calls.next().await.unwrap();
-        assert_eq!(call.body, b"\x02{\"Node\":\"ext\"}"[..]);
-        services.write(write(None)).await.unwrap();
-        call.answer(200_u16.to_be_bytes().to_vec());
-    });
-    assert_eq!(
-        put(&a, "/v1/catalog/deregister", &json!({ "Node": "ext" }))
-            .await
-            .0,
-        200
-    );
-    until(&a, "/v1/catalog/node/ext", Value::is_null).await;
-}
-
-#[tokio::test]
-async fn changes_that_an_earlier_release_forwards_reach_the_catalog() {
-    let (a, b) = pair().await;
-    let mut raft_group = b.node.answer_calls(FORMER_CATALOG_SERVICE);
-    tokio::spawn(async move { raft_group.next().await.unwrap().answer("not the catalog") });
-    let change = "\x01{\"Node\": \"ext\", \"Address\": \"10.9.9.9\"}";
-    let response = a
-        .node
-        .call("b", FORMER_CATALOG_SERVICE, change, Duration::from_secs(20))
-        .await
-        .unwrap();
-    assert_eq!(response, 200_u16.to_be_bytes()[..]);
-    until(&a, "/v1/catalog/node/ext", |found| {
-        found["Node"]["Address"] == "10.9.9.9"
     })
     .await;
 }

@@ -155,9 +155,6 @@ impl Access {
             let step = session
                 .step(&self.replica.view, &response)
                 .map_err(|error| Error::invalid(error.to_string()))?;
-            if session.is_peer_older() {
-                self.command(OperatorCommand::MetOlderPeer).await?;
-            }
             if !step.records.is_empty() {
                 self.merge(step.records).await?;
             }

@@ -83,7 +83,7 @@ pub enum Attempt {
     /// The usual request.
     First,
     /// The request is repeated without its principal, for a cell that does not enforce ACLs. It
-    /// must carry a mark that earlier releases ignore. A contact that does enforce ACLs refuses it,
+    /// must carry a mark. A contact that does enforce ACLs refuses it,
     /// because a response for an anonymous client could look complete.
     Fallback,
 }

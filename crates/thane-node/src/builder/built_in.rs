@@ -64,12 +64,11 @@ impl Builder {
         self
     }
 
-    /// Enables [locks, elections and consistent keys](crate::consistent), with [typed
-    /// errors](Builder::typed_errors). Members find the voters through the topics layer, so the
+    /// Enables [locks, elections and consistent keys](crate::consistent).
+    /// Members find the voters through the topics layer, so the
     /// node also replicates topics. Default: disabled, with no overhead.
     pub fn locks(mut self, on: bool) -> Self {
         self.built_in.locks = on;
-        self.has_typed_errors |= on;
         self
     }
 

@@ -7,7 +7,7 @@
 )]
 
 use std::net::SocketAddr;
-use thane_core::{Config, ExtendedInput, Seed, Time};
+use thane_core::{Config, Input, Seed, Time};
 
 use super::Builder;
 use crate::driver::events::Events;
@@ -43,11 +43,8 @@ impl Builder {
         recording: Option<Opened>,
     ) -> Result<RecordedNode, StartError> {
         let mut core = RecordedNode::new(self.host, config, seed, self.layers, recording)?;
-        if self.has_typed_errors {
-            core.use_typed_errors();
-        }
         if self.skips_earlier_events {
-            core.handle(Time::ZERO, ExtendedInput::SkipEarlierEvents.into());
+            core.handle(Time::ZERO, Input::SkipEarlierEvents);
         }
         Ok(core)
     }

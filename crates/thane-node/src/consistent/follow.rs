@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::consistent::Part;
-use thane_core::{Capabilities, CommandError, Error, ErrorKind, Freshness, Status, calls};
+use thane_core::{CommandError, Error, ErrorKind, Freshness, Status};
 use thane_wire::CollectExt;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -93,7 +93,7 @@ impl Node {
     }
 
     /// Whether this node is [set](Node::keep_consistent_prefixes) to have a partial replica. The
-    /// replica is full anyway on a voter, and with voters of an earlier release.
+    /// replica is full anyway on a voter.
     #[doc(hidden)]
     pub fn wants_partial_replica(&self) -> bool {
         self.feature::<Replicas>().is_partial()
@@ -144,20 +144,14 @@ impl Node {
         }
     }
 
-    /// The listed members whose release has fixed limits for the consistent keys. Members that have
-    /// left are not included.
+    /// The live members whose release is too old to exchange data with.
     #[doc(hidden)]
-    pub async fn members_with_fixed_capacity(&self) -> BTreeSet<String> {
-        let members = self.read(|core| {
-            let older = core.member_capabilities().filter(|(member, announced)| {
-                member.status != Status::Left
-                    && announced.has(Capabilities::layer(calls::NUMBER))
-                    && !announced.has(Capabilities::APPLIES_CAPACITY)
-            });
-            older
-                .map(|(member, _)| member.name.to_string())
-                .collect_set()
-        });
+    pub async fn outdated_members(&self) -> BTreeSet<String> {
+        // Voters keep asking, which must not wake an idle node.
+        if !(self.inner.admission.has_outdated_members).load(Ordering::Relaxed) {
+            return BTreeSet::new();
+        }
+        let members = self.read(|core| core.outdated_members().map(str::to_owned).collect_set());
         members.await.unwrap_or_default()
     }
 
@@ -266,7 +260,7 @@ impl Node {
             return CommandError::Stopped.into();
         }
         let is_voter_too_old = problem.kind() == ErrorKind::Disabled;
-        self.layer_error(if is_voter_too_old {
+        CommandError::Typed(if is_voter_too_old {
             let message =
                 "the voters run a version of thane without locks and consistent keys; upgrade them";
             problem.with_message(message)

@@ -31,7 +31,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_core::consistent::ConsistentStore;
 use thane_core::{Error, ErrorKind, Freshness};
-use thane_wire::legacy_errors::voter_refusal;
+use thane_wire::serf_errors::voter_refusal;
 use tokio::time::Instant;
 
 use self::balance::Balance;
@@ -544,7 +544,7 @@ impl Follower {
             (Lane::Poll, Ok((Answer::Commands(_) | Answer::Snapshot { .. }, _)))
                 if self.subscriptions().is_some() =>
             {
-                // The voter runs an earlier release, or the parts do not fit into a response.
+                // The parts do not fit into a response.
                 return self.load_all();
             }
             (Lane::Confirm, Ok((Answer::Ends(ends), assurance))) if !ends.is_empty() => {
@@ -596,7 +596,6 @@ impl Follower {
                 Error::unavailable(format!("no quorum: {reached} of {voters} voters reachable"))
             }
             (_, Ok((Answer::Led(leader), _))) => {
-                // Voters of earlier releases leave confirmations to the leader.
                 hint = leader;
                 Error::unavailable("the voters have no leader at the moment")
             }
@@ -661,8 +660,6 @@ impl Follower {
             replica,
             highest_revision: self.highest_revision,
             last_write: self.last_write.get(),
-            applies_large: true,
-            applies_capacity: true,
             applies_skipping: true,
             can_share: self.can_share(),
             ..Hints::default()

@@ -122,8 +122,7 @@ impl Node {
         limit: Duration,
     ) -> Result<ConsistentKv, ConsistentError> {
         self.ensure_running()?;
-        self.ensure_may_lock()
-            .map_err(|denied| self.layer_error(denied))?;
+        self.ensure_may_lock().map_err(CommandError::Typed)?;
         let replicas = self.feature::<Replicas>();
         if let Some((hold, true)) = replicas.view().map(|view| self.hold(view, parts, usage)) {
             return Ok(ConsistentKv::new(self, hold));
@@ -178,7 +177,7 @@ impl Node {
         }
         let oversized = view.follower().oversized(parts);
         if let Some(oversized) = oversized {
-            return Err(self.layer_error(oversized.into()).into());
+            return Err(CommandError::Typed(oversized.into()).into());
         }
         if view.covers(parts) {
             return Ok(ConsistentKv::new(self, hold));

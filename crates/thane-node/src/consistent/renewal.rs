@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use thane_core::CommandError;
 use thane_core::Error;
 use thane_core::consistent::{ConsistentStore, Part, Refusal, Session, SessionId, Why};
 
@@ -53,10 +54,7 @@ impl ConsistentKv {
     #[doc(hidden)]
     pub async fn renew_and_read(&self, id: SessionId) -> Result<Session, ConsistentError> {
         let renewal = self.node().renew(id).await?;
-        let exists = matches!(
-            renewal,
-            Renewal::Confirmed(_) | Renewal::Reported(_, Standing::Summarized(_))
-        );
+        let exists = matches!(renewal.standing, Standing::Summarized(_));
         // A session's settings never change, so an old replica has the right ones.
         if exists && let Some(session) = self.read(|store| store.cached_session(id).cloned()) {
             return Ok(session);
@@ -75,15 +73,9 @@ impl ConsistentKv {
     async fn state_after(
         &self,
         id: SessionId,
-        renewal: Renewal,
+        Renewal { revision, standing }: Renewal,
     ) -> Result<SessionState, ConsistentError> {
-        let state = match renewal {
-            Renewal::Reported(revision, standing) => self.reported(id, revision, standing).await?,
-            Renewal::Confirmed(Some(revision)) | Renewal::Committed(revision) => {
-                self.state_at(id, revision).await?
-            }
-            Renewal::Confirmed(None) => self.current_state(id).await?,
-        };
+        let state = self.reported(id, revision, standing).await?;
         state.ok_or_else(|| no_session(id))
     }
 
@@ -139,7 +131,7 @@ impl ConsistentKv {
             Standing::Expiring => {
                 let problem = "the lease has run out, and the voters have not decided yet whether \
                                the session ends; retry";
-                return Err(self.node().layer_error(Error::in_doubt(problem)).into());
+                return Err(CommandError::Typed(Error::in_doubt(problem)).into());
             }
         };
         Ok(Some(SessionState { revision, holdings }))

@@ -106,7 +106,7 @@ impl ConsistentKv {
     /// far.
     ///
     /// # Errors
-    /// If the voters have no quorum, one of them runs an earlier release, or another restore has
+    /// If the voters have no quorum, or another restore has
     /// started meanwhile. No key has changed unless the kind is [`ErrorKind::InDoubt`].
     pub async fn restore(
         &self,
@@ -201,11 +201,9 @@ impl LeaderLink<'_> {
                         message,
                     ));
                 }
-                // An earlier release cannot decode the request.
                 Ok(RestoreReply::General(Answer::Refused(reason))) => {
                     return Err(Error::conflict(format!(
-                        "voter {voter} cannot restore backups ({reason}); upgrade all voters to \
-                         this release first"
+                        "voter {voter} has refused the restore: {reason}"
                     )));
                 }
                 Ok(RestoreReply::General(answer)) => {

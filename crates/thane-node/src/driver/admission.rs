@@ -23,6 +23,8 @@ pub(crate) struct AdmissionState {
     requires_identities: AtomicBool,
     /// Whether another running member has this name.
     pub(crate) is_duplicate: AtomicBool,
+    /// Whether a live member's release is too old to exchange data with.
+    pub(crate) has_outdated_members: AtomicBool,
     /// The error for writes to the stores and to topics, if the application forbids them.
     pub(crate) write_refusal: std::sync::OnceLock<thane_core::Error>,
     /// When the exclusion began, in microseconds on the node's clock. It is 0 while the node is

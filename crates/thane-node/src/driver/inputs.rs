@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use thane_core::identity::IdentityInput;
-use thane_core::{ExtendedInput, Input, StreamFailure, StreamId};
+use thane_core::{Input, StreamFailure, StreamId};
 use tokio::time::Instant;
 
 use crate::keepalive;
@@ -125,8 +125,7 @@ impl Driver {
             }
             What::Data(bytes) => _ = self.core.handle(now, Input::StreamData { stream, bytes }),
             What::Progress => {
-                let progress = ExtendedInput::StreamProgress { stream: stream.0 };
-                self.core.handle(now, progress.into());
+                self.core.handle(now, Input::StreamProgress { stream });
             }
             What::Ended => _ = self.core.handle(now, Input::StreamEnded { stream }),
             What::Failed(failure) => {

@@ -61,6 +61,10 @@ impl Driver {
             self.core.is_duplicate(),
             std::sync::atomic::Ordering::Relaxed,
         );
+        self.admission.has_outdated_members.store(
+            self.core.outdated_members().next().is_some(),
+            std::sync::atomic::Ordering::Relaxed,
+        );
         self.do_outputs();
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.catch_up(&self.core);

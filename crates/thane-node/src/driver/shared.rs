@@ -55,8 +55,6 @@ pub(crate) struct Inner {
     /// Whether the latest disk write of any built-in layer has failed.
     pub(crate) is_disk_behind: Arc<AtomicBool>,
     pub(crate) disk_timer: Arc<crate::disk_writer::WriteTimer>,
-    /// See [`Builder::typed_errors`](crate::Builder::typed_errors).
-    pub(crate) has_typed_errors: bool,
     pub(crate) features: Features,
 }
 

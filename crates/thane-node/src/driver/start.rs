@@ -88,7 +88,6 @@ pub(crate) fn prepare(
         is_disk_behind: Arc::clone(&storage.is_behind),
         disk_timer: Arc::clone(&storage.timer),
         features,
-        has_typed_errors: core.has_typed_errors(),
     });
     core.handle(
         Time::ZERO,
@@ -161,8 +160,8 @@ fn restore_snapshot(
     let restored = opened.restored(&core.config().name);
     core.handle(Time::ZERO, Input::Restore(restored));
     if let Some(text) = opened.ledger_text() {
-        let input = thane_core::ExtendedInput::RestoreEventLedger { text };
-        core.handle(Time::ZERO, input.into());
+        let input = Input::RestoreEventLedger { text };
+        core.handle(Time::ZERO, input);
     }
     Ok(Some(opened.start()?))
 }

@@ -2,18 +2,14 @@
 
 /// Identifies the kind of a file from its first bytes.
 pub(crate) fn kind_of(file: &[u8]) -> &'static str {
-    let start = file
-        .strip_prefix(b"\xef\xbb\xbf")
-        .unwrap_or(file)
-        .trim_ascii_start();
-    match start {
+    match file.trim_ascii_start() {
         [b'[', rest @ ..] if rest.trim_ascii_start().starts_with(b"\"") => {
             "a JSON list, such as a keyring"
         }
         [b'{' | b'[', ..] => "a JSON file, such as a configuration",
         _ if file.starts_with(&thane_core::recording::MAGIC[..8]) => "a recording",
         _ if thane_core::snapshot::is_snapshot(file) => "a snapshot",
-        _ if thane_wire::text::decode(file).is_ok() => "a text file",
+        _ if !file.contains(&0) => "a text file",
         _ => "a binary file",
     }
 }
@@ -26,10 +22,7 @@ mod tests {
     fn kinds_are_recognized_by_their_first_bytes() {
         for (file, kind) in [
             (&b" [\"MDEy"[..], "a JSON list, such as a keyring"),
-            (
-                b"\xef\xbb\xbf{\"a\": 1}",
-                "a JSON file, such as a configuration",
-            ),
+            (b"{\"a\": 1}", "a JSON file, such as a configuration"),
             (b"clock: 7\n", "a snapshot"),
             (b"some notes\n", "a text file"),
             (

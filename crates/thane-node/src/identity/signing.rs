@@ -92,7 +92,7 @@ impl OperatorKey {
     }
 
     /// Like [`Self::close_token_keeping_messages`], for any number of members. Above 8,000, the
-    /// result is several records, which earlier releases ignore.
+    /// result is several records.
     ///
     /// # Errors
     /// If `known` does not trust this key.

@@ -41,16 +41,6 @@ impl Node {
         Requests(self.optional_feature().unwrap_or_default())
     }
 
-    /// Wraps an error from one of Thane's own layers in the variant that the application has
-    /// chosen.
-    pub(crate) fn layer_error(&self, error: Error) -> CommandError {
-        if self.inner.has_typed_errors {
-            CommandError::Typed(error)
-        } else {
-            CommandError::Layer(error.to_string())
-        }
-    }
-
     /// Checks that this member may use consistent keys. The voters enforce this too, but the local
     /// error is immediate and clearer.
     pub(crate) fn ensure_may_lock(&self) -> Result<(), Error> {

@@ -1,4 +1,7 @@
 //! Sends DNS queries and parses the responses.
+//!
+//! The stub resolver of `domain` is not used, because it prefers the fastest server. If that is a
+//! public fallback, it says that private names do not exist.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -611,6 +614,47 @@ mod tests {
     }
 
     /// RFC 2782 selects the first record whose running sum of weights reaches the random number.
+    /// Starts a server that gives every query this response code after a delay.
+    async fn server(rcode: Rcode, delay: Duration) -> SocketAddr {
+        let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let addr = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut packet = [0; 512];
+            while let Ok((length, from)) = socket.recv_from(&mut packet).await {
+                let query = Message::from_octets(&packet[..length]).unwrap();
+                let response = MessageBuilder::new_vec().start_answer(&query, rcode);
+                let response = response.unwrap().finish();
+                tokio::time::sleep(delay).await;
+                socket.send_to(&response, from).await.unwrap();
+            }
+        });
+        addr
+    }
+
+    /// If this fails, the library may be able to replace this module.
+    #[tokio::test]
+    async fn the_stub_resolver_of_the_library_abandons_a_working_first_server() {
+        use domain::resolv::stub::StubResolver;
+        use domain::resolv::stub::conf::{ResolvConf, ServerConf, Transport};
+
+        let private = server(Rcode::NOERROR, Duration::from_millis(5)).await;
+        let public = server(Rcode::NXDOMAIN, Duration::ZERO).await;
+        let mut settings = ResolvConf::new();
+        settings.servers = [private, public]
+            .map(|addr| ServerConf::new(addr, Transport::UdpTcp))
+            .into();
+        settings.finalize();
+        let resolver = StubResolver::from_conf(settings);
+        let name = Name::vec_from_str("db.internal").unwrap();
+        for _ in 0..2000 {
+            let response = resolver.query((&name, Rtype::A)).await.unwrap();
+            if response.header().rcode() == Rcode::NXDOMAIN {
+                return;
+            }
+        }
+        panic!("every response came from the first server");
+    }
+
     #[test]
     fn records_come_by_priority_and_are_drawn_by_weight() {
         let mut targets = [target(2, 5), target(1, 30), target(1, 0), target(1, 10)];

@@ -29,6 +29,7 @@
 //! registered.
 
 pub(crate) mod item;
+mod migrate;
 pub(crate) mod plan;
 pub(crate) mod records;
 #[cfg(test)]

@@ -47,7 +47,6 @@ pub use self::execute::{Counters, Match, Options, Origin, Outcome};
 #[doc(hidden)]
 pub use self::fuzz::fuzz;
 use self::record::Stored;
-pub use self::remote::Fallback;
 use self::remote::Ranking;
 pub(super) use self::remote::serve;
 use self::table::Table;
@@ -130,7 +129,6 @@ pub(super) struct Shared {
     /// Held from the check for duplicate names until the write is in the store.
     turn: tokio::sync::Mutex<()>,
     ranking: Ranking,
-    fallback: OnceLock<Fallback>,
     authorizer: OnceLock<Authorizer>,
     tally: Tally,
 }

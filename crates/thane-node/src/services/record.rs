@@ -243,8 +243,8 @@ impl<T> Form<Vec<T>> for Elsewhere {
     }
 }
 
-/// An empty part of kind 32, which precedes a copy of an external node or service. Decoders skip it
-/// as unknown.
+/// An empty part of kind 32, which precedes a copy of an external node or service. Releases up to
+/// 0.1.4 announce and store such copies for members of 0.1.0.
 const COPY_MARK: [u8; 2] = [0x91, 32];
 
 impl Record {
@@ -252,11 +252,6 @@ impl Record {
     /// limits.
     pub fn encoded_len(&self) -> usize {
         self.encode().len()
-    }
-
-    /// Encodes a copy that only members without a system store add to their catalog.
-    pub(crate) fn encode_as_copy(&self) -> Bytes {
-        [&COPY_MARK[..], &self.encode()].concat().into()
     }
 
     pub(super) fn is_copy(bytes: &[u8]) -> bool {
@@ -340,7 +335,7 @@ mod tests {
             Record::Output("why".to_owned()),
         ] {
             let bytes = record.encode();
-            let copy = record.encode_as_copy();
+            let copy = Bytes::from([&COPY_MARK[..], &bytes].concat());
             assert!(Record::is_copy(&copy) && !Record::is_copy(&bytes));
             assert_eq!(Record::decode(&copy).as_ref(), Ok(&record));
             assert_eq!(Record::decode(&bytes), Ok(record));

@@ -19,7 +19,7 @@ pub use thane_core::topics::authority::{
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
 use thane_core::topics::limits::BATCH_MESSAGES_MAX;
 use thane_wire::wire::{self, Form, Reader, Unbounded, Wire, Writer, wire};
-use thane_wire::{DecodeError, Error, ErrorKind, legacy_errors};
+use thane_wire::{DecodeError, Error, ErrorKind, serf_errors};
 
 #[doc(hidden)]
 pub use self::last_write::WriteMark;
@@ -40,7 +40,7 @@ pub const REVERTED_DISK: &str =
     "its disk was restored from an older copy, so it is waiting for the other voters to re-add it";
 
 /// How a voter's [problem](VoterStatus::problem) begins if members remember a log that no voter
-/// has. Older voters send the same text.
+/// has.
 #[doc(hidden)]
 pub const LOST_LOG: &str = "the voters have lost their disks, and with them the cluster's Raft log";
 
@@ -88,7 +88,6 @@ pub enum Question {
     /// Get the state of the group, as this voter sees it.
     Status,
     /// Like [`Question::Publish`], but with commands for the [consistent keys](crate::consistent).
-    /// Voters on earlier versions reject it, because they would not apply the commands.
     Decide {
         /// The member.
         sender: Sender,
@@ -138,7 +137,7 @@ pub enum Change {
     Remove(String),
     /// Transfer leadership to this voter.
     Lead(String),
-    /// Set the capacity of the consistent keys, in bytes. Earlier releases reject it.
+    /// Set the capacity of the consistent keys, in bytes.
     Resize(u64),
 }
 
@@ -320,7 +319,7 @@ impl Answer {
         Self::read(&mut Reader::new(answer), "answer")
     }
 
-    /// Encodes an [`Answer::Refused`] followed by its error kind, which earlier releases ignore.
+    /// Encodes an [`Answer::Refused`] followed by its error kind.
     pub fn encode_refusal(error: &Error) -> Bytes {
         let mut bytes = wire::encode(&Self::Refused(error.to_string()));
         Writer::rpc(&mut bytes).str(error.kind().name());
@@ -334,7 +333,7 @@ impl Answer {
             Self::Refused(message) => {
                 Err(match r.str("kind").ok().and_then(ErrorKind::from_name) {
                     Some(kind) => Error::new(kind, message),
-                    None => legacy_errors::voter_refusal(&message),
+                    None => serf_errors::voter_refusal(&message),
                 })
             }
             answer => Ok(answer),
@@ -507,14 +506,14 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_carries_its_kind_and_earlier_releases_still_read_it() {
+    fn a_refusal_carries_its_kind() {
         let error = Error::in_doubt("d is no voter");
         let typed = Answer::encode_refusal(&error);
         assert_eq!(Answer::decode_or_refusal(&typed), Ok(Err(error)));
         let plain = Answer::Refused("d is no voter".to_owned());
         assert_eq!(
             Answer::decode_or_refusal(&plain.encode()),
-            Ok(Err(Error::not_found("d is no voter")))
+            Ok(Err(Error::unavailable("d is no voter")))
         );
         assert_eq!(Answer::decode(&typed), Ok(plain));
     }

@@ -1,6 +1,6 @@
 //! The Raft log that a member belongs to. Members of different logs exchange no data.
 
-use thane_core::ExtendedInput;
+use thane_core::Input;
 pub use thane_core::cluster_log::{ClusterLog, LogId, LogRefusal};
 #[doc(hidden)]
 pub use thane_core::{
@@ -108,8 +108,6 @@ impl Node {
     #[doc(hidden)]
     pub async fn command_log(&self, command: LogCommand) {
         // This fails only if the node has stopped.
-        _ = self
-            .command_layer(ExtendedInput::LAYER, ExtendedInput::Log(command).encode())
-            .await;
+        _ = self.submit(Input::Log(command)).await;
     }
 }

@@ -29,8 +29,8 @@ use self::line::Turn;
 use self::proposer::Proposal;
 use self::queue::{Queue, Ticket};
 use self::releases::{Release, Releases};
-use super::authority::{Card, KEYS, Reply, Request};
-use super::{Published, Topic, unexpected, voters};
+use super::authority::{Card, KEYS};
+use super::{Published, Topic, voters};
 use crate::driver::events::Marks;
 use crate::node::Node;
 use crate::sync::lock;
@@ -157,7 +157,7 @@ impl Waiting {
     /// Ends a call that is [obsolete](Self::is_obsolete).
     fn refuse(self, node: &Node) {
         node.count_dropped_write();
-        self.end(Err(node.layer_error(Error::overloaded(format!(
+        self.end(Err(CommandError::Typed(Error::overloaded(format!(
             "this member is overloaded: the write waited {QUEUE_TIMEOUT:?} for earlier writes to \
              reach the voters; it was not sent, so it is safe to retry"
         )))));
@@ -231,7 +231,7 @@ impl Topic {
         {
             let message =
                 format!("a message has {size} bytes, and the maximum is {MESSAGE_BYTES_MAX}");
-            return Some(Err(self.node.layer_error(Error::invalid(message))));
+            return Some(Err(CommandError::Typed(Error::invalid(message))));
         }
         let ticket = self.ticket();
         let mut first = None;
@@ -254,12 +254,12 @@ impl Topic {
             });
             let outcome = match submitted {
                 Ok(outcome) => outcome,
-                Err(error) => return Some(Err(self.failed_after(first.as_ref(), error))),
+                Err(error) => return Some(Err(Self::failed_after(first.as_ref(), error))),
             };
             ticket.insist();
             match outcome.await {
                 Ok(Ok(published)) => first = Some(first.unwrap_or(published)),
-                Ok(Err(error)) => return Some(Err(self.failed_after(first.as_ref(), error))),
+                Ok(Err(error)) => return Some(Err(Self::failed_after(first.as_ref(), error))),
                 Err(_not_ordered_any_more) => {
                     self.node.feature::<Orderer>().note(&self.name, false);
                     return None;
@@ -283,13 +283,22 @@ impl Topic {
 
     /// The error for a call whose batch failed. If an earlier batch was published, a retry would
     /// duplicate it.
-    fn failed_after(&self, published: Option<&Published>, error: CommandError) -> CommandError {
-        if published.is_some() && self.node.inner.has_typed_errors {
+    fn failed_after(published: Option<&Published>, error: CommandError) -> CommandError {
+        if published.is_some() {
             CommandError::Typed(Error::from(error).with_kind(ErrorKind::InDoubt))
         } else {
             error
         }
     }
+}
+
+fn unavailable(message: impl Into<String>) -> CommandError {
+    CommandError::Typed(Error::unavailable(message))
+}
+
+/// The error for a topic without a route.
+fn unknown_topic(message: String) -> CommandError {
+    CommandError::Typed(Error::coded(ErrorCode::UnknownTopic, message))
 }
 
 /// Whether these messages can travel in one batch with others.
@@ -336,7 +345,7 @@ impl Node {
         };
         let size = write.commands.iter().map(Bytes::len).sum::<usize>();
         if size > MESSAGE_BYTES_MAX {
-            return Err(self.layer_error(Error::invalid(format!(
+            return Err(CommandError::Typed(Error::invalid(format!(
                 "the transaction has {size} bytes, and the maximum is {MESSAGE_BYTES_MAX}; split it"
             ))));
         }
@@ -391,15 +400,6 @@ impl Node {
         self.inner.hub.marks().borrow().clone()
     }
 
-    fn unavailable(&self, message: impl Into<String>) -> CommandError {
-        self.layer_error(Error::unavailable(message))
-    }
-
-    /// The error for a topic without a route.
-    fn unknown_topic(&self, message: String) -> CommandError {
-        self.layer_error(Error::coded(ErrorCode::UnknownTopic, message))
-    }
-
     pub(crate) async fn pause(&self, time: Duration) {
         _ = self.within(time, std::future::pending::<()>()).await;
     }
@@ -449,7 +449,7 @@ impl Node {
     }
 
     async fn no_authority(&self) -> CommandError {
-        self.unavailable(match self.missing_authority().await {
+        unavailable(match self.missing_authority().await {
             Some(why) => format!("total order is not available yet: {why}"),
             None => "total order is not available yet; start three agents with -voters and a \
                      -data-dir, or embed voters with Order::voters"
@@ -467,18 +467,5 @@ impl Node {
     #[doc(hidden)]
     pub fn held_authority(&self) -> Option<String> {
         lock(&self.feature::<Orderer>().held).clone()
-    }
-
-    /// Lists the live members that use topics but cannot prove their identity. Their requests are
-    /// accepted anyway.
-    ///
-    /// # Errors
-    /// See [`Node::create_topic`].
-    #[doc(hidden)]
-    pub async fn unproven_members(&self) -> Result<Vec<String>, CommandError> {
-        match self.tell_from_authority(Request::Unproven).await? {
-            Reply::Members(names) => Ok(names),
-            other => Err(unexpected(&other)),
-        }
     }
 }

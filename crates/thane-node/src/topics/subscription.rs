@@ -8,7 +8,6 @@ use std::time::Duration;
 use thane_core::topics::command::{Cursor, Moved, StartAt, TopicAnswer, TopicCommand};
 use thane_core::topics::{Delivery, PortableCursor, VersionVector};
 use thane_core::{CommandError, ErrorKind};
-use thane_wire::legacy_errors::agent_error;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::task::coop::unconstrained;
@@ -23,9 +22,8 @@ const AT_ONCE: (u32, u32) = (1024, 1 << 20);
 /// the disk.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A node without typed errors, which is the library's default, reports only the message.
 fn is_unknown_topic(error: &CommandError) -> bool {
-    agent_error(&error.to_string()).kind() == ErrorKind::NotFound
+    error.kind() == ErrorKind::NotFound
 }
 
 impl Topic {
@@ -121,7 +119,7 @@ impl Messages {
     /// Cancel-safe: dropping the future consumes no message.
     ///
     /// # Errors
-    /// [`CommandError::Stopped`] if the node has stopped, or [`CommandError::Layer`] if the topic
+    /// [`CommandError::Stopped`] if the node has stopped, or [`CommandError::Typed`] if the topic
     /// does not exist or was deleted.
     pub async fn next(&mut self) -> Result<Delivery, CommandError> {
         loop {

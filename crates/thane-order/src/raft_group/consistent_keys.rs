@@ -10,15 +10,13 @@ use thane::consistent::{Command, ConsistentStore};
 use thane::sync::lock;
 use thane::task::boxed;
 use thane::topics::authority::Answer;
-use tokio::time::Instant;
 
 use super::RaftGroup;
-use super::versions::Support;
 use crate::member::{Member, PlantedBug};
 use crate::recovery::RECOVERED_TERM_MIN;
 use crate::revisions::{GAP_MAX, History, epoch_floor};
 use crate::sequencer::REVISION_JUMP_MAX;
-use crate::types::{CAPACITIES, COMMANDS, LogCommand};
+use crate::types::LogCommand;
 
 /// How long a leader waits after its own start before it starts an epoch. If the leader was
 /// restored from a backup, the delay lets members report the higher revisions that they have seen.
@@ -27,17 +25,15 @@ pub(super) const REPORTS_DUE: Duration = Duration::from_secs(2);
 pub(super) const REPORTED_MAX: u64 = REVISION_JUMP_MAX - GAP_MAX - 1;
 /// Maximum time for applying the entries of earlier terms.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a leader caches the reason that it cannot start an epoch. It then checks again, because
-/// the voter may have been upgraded.
-const PROBLEM_TTL: Duration = Duration::from_millis(200);
 
 /// The state of the consistent keys that is not replicated.
 #[derive(Debug, Default)]
 pub(super) struct KeysState {
     /// The term in which this leader started its epoch.
     term: AtomicU64,
-    /// Why this leader cannot start an epoch, and when it found that out.
-    problem: Mutex<Option<(String, Instant)>>,
+    /// A running voter whose release is too old. A voter of 0.1.4 would still elect it, and it would
+    /// end the sessions that this leader has renewed without the log.
+    outdated_voter: Mutex<Option<String>>,
     begins: tokio::sync::Mutex<()>,
     /// The highest revision that any member has reported.
     reported: AtomicU64,
@@ -81,18 +77,24 @@ impl<M: Member> RaftGroup<M> {
                 "only the first group handles consistent keys".to_owned(),
             ));
         }
+        if let Some(name) = &*lock(&self.keys.outdated_voter) {
+            return Some(Answer::Refused(format!(
+                "voter {name} runs a release before 0.1.4; upgrade it, stop it, or remove it with \
+                 'thane voters remove'"
+            )));
+        }
         let term = self.term();
         if self.has_epoch(term) {
             return None;
         }
-        if let Some((problem, found)) = &*lock(&self.keys.problem)
-            && found.elapsed() < PROBLEM_TTL
-        {
-            return Some(Answer::Refused(problem.clone()));
-        }
         let raft_group = Arc::clone(self);
         tokio::spawn(boxed(async move { raft_group.begin_epoch(term).await }));
         Some(Answer::Led(None))
+    }
+
+    pub(super) async fn look_for_outdated_voters(&self) {
+        let mut outdated = self.member.outdated_members().await.into_iter();
+        *lock(&self.keys.outdated_voter) = outdated.find(|name| self.is_in_group(name));
     }
 
     async fn begin_epoch(&self, term: u64) {
@@ -105,27 +107,11 @@ impl<M: Member> RaftGroup<M> {
             return;
         }
         let is_used = self.shared.replica.revision() > 0;
-        if !is_used {
-            match self.support_for(COMMANDS).await {
-                Support::Complete => {}
-                // The member's retry checks again.
-                Support::Unknown => return,
-                Support::MissingOn(name) => {
-                    let problem = format!(
-                        "{name} runs a version of thane without locks and consistent keys; upgrade \
-                         it"
-                    );
-                    *lock(&self.keys.problem) = Some((problem, Instant::now()));
-                    return;
-                }
-            }
-        }
         // A leader that has confirmed the keys had already waited for the reports.
         if (is_used || History::of_term(term) == History::Recovered) && !self.was_confirmed() {
             tokio::time::sleep_until(self.since + REPORTS_DUE).await;
         }
-        let capacity =
-            (!is_used && self.ensure_resizable().await.is_ok()).then_some(DEFAULT_CAPACITY);
+        let capacity = (!is_used).then_some(DEFAULT_CAPACITY);
         if !is_used {
             self.announce_first_use().await;
         }
@@ -168,31 +154,6 @@ impl<M: Member> RaftGroup<M> {
         is_committed
     }
 
-    /// Fails unless every voter and every listed member supports a capacity other than the first
-    /// one.
-    async fn ensure_resizable(&self) -> Result<(), Error> {
-        let mut older = self.member.members_with_fixed_capacity().await;
-        match self.support_for(CAPACITIES).await {
-            Support::Complete => {}
-            Support::MissingOn(name) => _ = older.insert(name),
-            Support::Unknown => {
-                return Err(Error::unavailable(
-                    "a voter has not reported its release; try again",
-                ));
-            }
-        }
-        if older.is_empty() {
-            return Ok(());
-        }
-        let names: Vec<_> = older.iter().take(5).map(String::as_str).collect();
-        Err(Error::conflict(format!(
-            "the capacity cannot change while members run an earlier release: {} ({} in total); \
-             upgrade them, or remove those that are gone with 'thane force-leave -prune'",
-            names.join(", "),
-            older.len()
-        )))
-    }
-
     /// Changes the capacity of the consistent keys.
     pub(super) async fn resize(&self, bytes: u64) -> Result<(), Error> {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
@@ -203,7 +164,6 @@ impl<M: Member> RaftGroup<M> {
                 bytes >> 20
             )));
         }
-        self.ensure_resizable().await?;
         let term = self.term();
         self.begin_epoch(term).await;
         let _one_at_a_time = self.keys.begins.lock().await;

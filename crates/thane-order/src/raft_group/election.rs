@@ -98,7 +98,7 @@ impl<M: Member> RaftGroup<M> {
         if self.with_metrics(|metrics| self.is_leased(metrics)) {
             return;
         }
-        _ = self.end_lease(self.term()).await;
+        _ = self.end_lease().await;
         _ = self.raft.trigger().elect(true).await;
     }
 

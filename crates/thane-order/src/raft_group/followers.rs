@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane::consistent::{Command, ConsistentStore, Position};
+use thane::consistent::Position;
 use thane::sync::lock;
 use thane::topics::authority::{Answer, Assurance, Hints, WriteMark};
 use tokio::time::{Instant, timeout};
@@ -15,8 +15,7 @@ use super::RaftGroup;
 use crate::member::Member;
 use crate::network::PART_BYTES;
 
-/// Maximum time that a poll is held. Earlier releases request a longer wait, and would be slow to
-/// notice a lost quorum.
+/// Maximum time that a poll is held. A member notices a lost quorum only when it ends.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The age at which a confirmation is renewed, and the age at which it becomes too old to serve
 /// commands.
@@ -79,21 +78,6 @@ impl<M: Member> RaftGroup<M> {
         self.shared.replica.commands_after(position, 0).is_some()
     }
 
-    /// Rejects a member whose release would refuse writes that the voters have applied.
-    fn ensure_can_follow(&self, hints: &Hints) -> Result<(), Answer> {
-        if hints.applies_capacity
-            || self
-                .shared
-                .replica
-                .read(ConsistentStore::suits_earlier_releases)
-        {
-            return Ok(());
-        }
-        Err(Answer::Refused(
-            "the consistent keys exceed the limits of this agent's release; upgrade it".to_owned(),
-        ))
-    }
-
     /// Responds to a poll with the commands after `position` once there are any, or with a
     /// snapshot.
     pub(super) async fn follow(
@@ -103,7 +87,6 @@ impl<M: Member> RaftGroup<M> {
         hints: &Hints,
     ) -> Result<Bytes, Answer> {
         let replica = &self.shared.replica;
-        self.ensure_can_follow(hints)?;
         if !self.can_continue(position) {
             // The member may just be ahead of this voter, in which case a snapshot would roll it
             // back.
@@ -120,7 +103,7 @@ impl<M: Member> RaftGroup<M> {
                         part: Bytes::new(),
                     }
                 } else {
-                    self.first_part(0).await
+                    self.first_part().await
                 };
                 return Ok(confirmation.assurance().after(&answer));
             }
@@ -142,23 +125,13 @@ impl<M: Member> RaftGroup<M> {
             replica.plain_commands_after(position, POLL_BYTES)
         };
         let commands = commands.unwrap_or_default();
-        self.ensure_can_follow(hints)?;
         if commands
             .last()
             .is_some_and(|last| last.revision < replica.revision())
         {
             replica.extend_retention();
         }
-        // An earlier release would refuse a large transaction that the voters have applied, so it
-        // loads the result instead.
-        let unreadable = commands
-            .iter()
-            .rfind(|decided| !hints.applies_large && Command::is_admitted(&decided.command));
-        let answer = match unreadable {
-            Some(decided) => self.first_part(decided.revision).await,
-            None => Answer::Commands(commands),
-        };
-        Ok(confirmation.assurance().after(&answer))
+        Ok(confirmation.assurance().after(&Answer::Commands(commands)))
     }
 
     /// Responds to a member's request for the last committed revision. `position` is the position
@@ -192,18 +165,17 @@ impl<M: Member> RaftGroup<M> {
             .map(|it| it.part(offset as usize, bytes_max));
         match part {
             Some(part) => part,
-            None => self.first_part(0).await,
+            None => self.first_part().await,
         }
     }
 
-    /// Starts the download of a snapshot that includes `revision_min`. Members share the last
+    /// Starts the download of a snapshot. Members share the last
     /// snapshot for as long as this voter has the commands that follow it.
-    async fn first_part(&self, revision_min: u64) -> Answer {
+    async fn first_part(&self) -> Answer {
         let _one_at_a_time = self.snapshots.encoding.lock().await;
         let replica = self.shared.replica.clone();
         replica.retain_for_download();
         if let Some(snapshot) = lock(&self.snapshots.encoded).back_mut()
-            && snapshot.position.revision >= revision_min
             && self.can_continue(snapshot.position)
         {
             return snapshot.part(0, POLL_BYTES);

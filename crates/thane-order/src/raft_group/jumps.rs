@@ -62,7 +62,7 @@ impl<M: Member> RaftGroup<M> {
             Support::MissingOn(name) => {
                 return Err(Error::unavailable(format!(
                     "totally ordered topics cannot continue above the numbers of another log, \
-                     because {name} runs an earlier release; upgrade it"
+                     because {name} runs 0.1.4; upgrade it"
                 )));
             }
         }

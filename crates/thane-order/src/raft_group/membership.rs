@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
-use thane::consistent::ConsistentStore;
 use thane::layer::RaftLog;
 use thane::topics::authority::{Card, Change, Request};
 use thane::topics::cluster_log;
@@ -20,10 +19,7 @@ use super::superseded::{is_superseded, obsolete_log};
 use super::{DISK_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
 use crate::member::{Member, PlantedBug};
 use crate::recovery::RECOVERED_TERM_MIN;
-use crate::types::{
-    ANY_DISK, CAPACITIES, COMMANDS, DiskId, JUMPS, LogCommand, TypeConfig, VoterRequest,
-    VoterResponse,
-};
+use crate::types::{ANY_DISK, DiskId, JUMPS, LogCommand, TypeConfig, VoterRequest, VoterResponse};
 
 /// How long to wait for a learner to catch up before reporting to the operator that it needs more
 /// time.
@@ -154,24 +150,6 @@ impl<M: Member> RaftGroup<M> {
                     return Err(Error::conflict(format!(
                         "{name} has order_groups={}, but the others have {}",
                         setup.groups, self.setup.groups
-                    )));
-                }
-                Ok(VoterResponse::Hello {
-                    commands: ..COMMANDS,
-                    ..
-                }) if self.shared.replica.revision() > 0 => {
-                    return Err(Error::conflict(format!(
-                        "{name} runs a version of thane without locks and consistent keys, which \
-                         are in use; upgrade it"
-                    )));
-                }
-                Ok(VoterResponse::Hello {
-                    commands: ..CAPACITIES,
-                    ..
-                }) if self.shared.replica.read(ConsistentStore::is_resized) => {
-                    return Err(Error::conflict(format!(
-                        "{name} runs a release that does not support the capacity of this \
-                         cluster's consistent keys; upgrade it"
                     )));
                 }
                 Ok(VoterResponse::Hello { commands, .. }) if commands < self.version_in_use() => {
@@ -524,7 +502,7 @@ impl<M: Member> RaftGroup<M> {
         }
         for (disk, node) in metrics.membership_config.membership().nodes() {
             if self.network.last_contact.follower(*disk).is_reverted {
-                // It fails if the voter has stopped already, or runs an earlier release.
+                // It fails if the voter has stopped already.
                 _ = self
                     .network
                     .call(&node.addr, *disk, &VoterRequest::Retire, RPC_TIMEOUT)
@@ -560,9 +538,7 @@ impl<M: Member> RaftGroup<M> {
         };
         if disk == old && self.network.last_contact.follower(old).is_reverted {
             return Err(Error::unavailable(format!(
-                "{name} was restored from an older copy of its disk, and its release cannot rejoin \
-                 by itself; upgrade it, or restart it without {}",
-                crate::disk::FILE
+                "{name} was restored from an older copy of its disk, and has not rejoined yet"
             )));
         }
         if disk == old {

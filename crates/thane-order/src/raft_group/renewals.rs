@@ -9,7 +9,6 @@ use bytes::Bytes;
 use thane::consistent::SessionId;
 use thane::sync::lock;
 use thane::topics::authority::{Answer, SessionReport, Standing};
-use thane_wire::wire;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -17,7 +16,7 @@ use super::confirmation::Confirmation;
 use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
 use crate::member::Member;
-use crate::types::{Proposal, UNLOGGED_RENEWALS};
+use crate::types::Proposal;
 
 /// How long renewals that need the log wait for it before their leases are extended anyway. The
 /// shortest lease leaves a third of a second for a renewal.
@@ -26,65 +25,43 @@ const LOG_WAIT: Duration = Duration::from_millis(300);
 /// for each renewal would take more CPU time than the renewals themselves.
 const ROUND_GAP: Duration = Duration::from_millis(10);
 
-/// The renewals in one request.
-#[derive(Debug)]
-pub(super) struct Renewals {
-    pub(super) sessions: Vec<SessionId>,
-    /// Whether the member understands a [`SessionReport`]. An earlier release only learns whether
-    /// all of the sessions were renewed.
-    pub(super) wants_report: bool,
-}
-
-impl Renewals {
-    fn encode(&self, answer: Answer, report: &SessionReport) -> Bytes {
-        if self.wants_report {
-            report.after(&answer)
-        } else {
-            wire::encode(&(answer, report.is_all_renewed())).into()
-        }
-    }
-}
-
 impl<M: Member> RaftGroup<M> {
     /// Responds to a proposal that consists of renewals.
     pub(super) async fn renew(
         self: Arc<Self>,
         proposal: Proposal,
-        renewals: Renewals,
+        sessions: Vec<SessionId>,
         respond: Respond,
     ) {
-        let may_skip_log = renewals.wants_report
-            && self.cannot_lead().is_none()
-            && self.common_version() >= Some(UNLOGGED_RENEWALS);
-        if may_skip_log {
-            match self.extend(&renewals.sessions).await {
+        if self.cannot_lead().is_none() {
+            match self.extend(&sessions).await {
                 // Only the log can tell whether such a renewal precedes the expiry.
                 Ok(report) if report.sessions.contains(&Standing::Expiring) => {}
-                Ok(report) => return respond(renewals.encode(Answer::Busy, &report)),
+                Ok(report) => return respond(report.after(&Answer::Busy)),
                 Err(refusal) => return respond(refusal.encode()),
             }
         }
         let respond = self.in_doubt_if_dropped(respond);
-        respond(self.renew_with_log(proposal, &renewals).await);
+        respond(self.renew_with_log(proposal, &sessions).await);
     }
 
     /// Returns the response once the renewals are committed, or once their leases were extended
     /// because the log is slow.
-    async fn renew_with_log(self: &Arc<Self>, proposal: Proposal, renewals: &Renewals) -> Bytes {
+    async fn renew_with_log(self: &Arc<Self>, proposal: Proposal, sessions: &[SessionId]) -> Bytes {
         let (logged, response) = oneshot::channel();
         self.offer(proposal, IsFor::Keys, Box::new(|it| _ = logged.send(it)));
         let committed = async {
             let response = response.await.unwrap_or(Answer::UNKNOWN);
             match Answer::decode(&response) {
-                Ok(answer @ Answer::Published { .. }) => self.report(answer, renewals),
+                Ok(answer @ Answer::Published { .. }) => self.report(&answer, sessions),
                 // The log is too far behind to take the renewals at all.
-                Ok(Answer::Busy) => self.extend_instead(renewals).await.unwrap_or(response),
+                Ok(Answer::Busy) => self.extend_instead(sessions).await.unwrap_or(response),
                 _ => response,
             }
         };
         let extended = async {
             sleep(LOG_WAIT).await;
-            self.extend_instead(renewals).await
+            self.extend_instead(sessions).await
         };
         tokio::select! {
             biased;
@@ -94,10 +71,10 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Responds to renewals that this voter has applied.
-    fn report(&self, answer: Answer, renewals: &Renewals) -> Bytes {
+    fn report(&self, answer: &Answer, sessions: &[SessionId]) -> Bytes {
         let replica = &self.shared.replica;
-        let report = replica.read(|store| SessionReport::of(store, &renewals.sessions, |_| true));
-        renewals.encode(answer, &report)
+        let report = replica.read(|store| SessionReport::of(store, sessions, |_| true));
+        report.after(answer)
     }
 
     /// Extends leases without the log, once a quorum has confirmed that this voter still leads. That
@@ -119,15 +96,14 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Extends the leases of renewals that wait for the log. Returns `None` if the member has to wait
-    /// after all. Releases that know nothing of extensions read the response as busy, and retry.
-    async fn extend_instead(self: &Arc<Self>, renewals: &Renewals) -> Option<Bytes> {
+    /// after all.
+    async fn extend_instead(self: &Arc<Self>, sessions: &[SessionId]) -> Option<Bytes> {
         // The shared round must not be canceled when the log wins the race.
         let group = Arc::clone(self);
-        let sessions = renewals.sessions.clone();
+        let sessions = sessions.to_vec();
         let extension = tokio::spawn(Box::pin(async move { group.extend(&sessions).await }));
         let report = extension.await.ok()?.ok()?;
-        let is_understood = renewals.wants_report || report.is_all_renewed();
-        is_understood.then(|| renewals.encode(Answer::Busy, &report))
+        Some(report.after(&Answer::Busy))
     }
 
     /// Reports on sessions without renewing them.

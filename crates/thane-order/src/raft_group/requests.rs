@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 
 use super::consistent_keys::REPORTED_MAX;
 use super::proposals::IsFor;
-use super::renewals::Renewals;
 use super::{RaftGroup, Respond};
 use crate::member::{IncomingCall, Member, PlantedBug};
 use crate::roles;
@@ -195,12 +194,10 @@ impl<M: Member> RaftGroup<M> {
                         items,
                     };
                     let renewed = proposal.renewed_sessions();
-                    if let Some(sessions) = renewed.filter(|it| !it.is_empty()) {
-                        let renewals = Renewals {
-                            wants_report: hints.sessions == sessions,
-                            sessions,
-                        };
-                        tasks.spawn(boxed(Arc::clone(&self).renew(proposal, renewals, answer)));
+                    if let Some(sessions) =
+                        renewed.filter(|it| !it.is_empty() && *it == hints.sessions)
+                    {
+                        tasks.spawn(boxed(Arc::clone(&self).renew(proposal, sessions, answer)));
                         continue;
                     }
                     let answer = self.with_outcomes(&proposal, &hints, answer);
@@ -241,7 +238,7 @@ impl<M: Member> RaftGroup<M> {
         Box::new(move |response| respond(replica.append_outcomes(response, count)))
     }
 
-    fn is_in_group(&self, name: &str) -> bool {
+    pub(super) fn is_in_group(&self, name: &str) -> bool {
         self.with_metrics(|metrics| {
             metrics
                 .membership_config
@@ -278,8 +275,8 @@ impl<M: Member> RaftGroup<M> {
             )
             .await
         {
-            // A leader on an earlier release rejects the relay envelope. Any other rejection recurs
-            // when the member contacts the leader directly.
+            // The leader may not know this voter yet. Any other rejection recurs when the member
+            // contacts the leader directly.
             Ok(response) if matches!(Answer::decode(&response), Ok(Answer::Refused(_))) => {
                 respond(Answer::Led(Some(leader)).encode());
             }

@@ -7,11 +7,10 @@ use thane::consistent::{ConsistentStore, RestoreReply, RestoreStep, Why};
 use thane::topics::authority::Answer;
 use thane_wire::wire;
 
-use super::versions::Support;
 use super::{RaftGroup, Respond};
 use crate::member::Member;
 use crate::revisions::restore_floor;
-use crate::types::{LogCommand, RESTORES};
+use crate::types::LogCommand;
 
 /// Maximum revision that a restore can skip to. It leaves headroom below 2^53, where JavaScript
 /// loses precision.
@@ -41,11 +40,6 @@ impl<M: Member> RaftGroup<M> {
         }
         if let RestoreStep::Commit { above, .. } = &mut step {
             *above = restore_floor(self.member.clock(), self.shared.replica.revision(), *above);
-        }
-        if matches!(step, RestoreStep::Part { offset: 0, .. })
-            && !self.all_voters_can_restore().await?
-        {
-            return Ok(RestoreReply::General(Answer::Busy));
         }
         if self
             .write(LogCommand::Restore {
@@ -77,21 +71,6 @@ impl<M: Member> RaftGroup<M> {
                     .map(RestoreReply::Restored)
                     .ok_or_else(|| self.restore_failure(self.shared.refusal_of_restore(id)))
             }
-        }
-    }
-
-    /// Fails if a voter runs a release that cannot read a restore's log entries. Returns false if a
-    /// live voter has not responded.
-    ///
-    /// A voter that is down does not prevent a restore, which is most needed when things are
-    /// broken.
-    async fn all_voters_can_restore(&self) -> Result<bool, Error> {
-        match self.support_for(RESTORES).await {
-            Support::Complete => Ok(true),
-            Support::Unknown => Ok(false),
-            Support::MissingOn(name) => Err(Error::conflict(format!(
-                "voter {name} runs a release that cannot restore backups; upgrade all voters first"
-            ))),
         }
     }
 

@@ -25,6 +25,7 @@ impl<M: Member> RaftGroup<M> {
     /// Ends expired sessions and lock delays.
     pub(super) async fn keep_sessions(self: Arc<Self>) {
         for look in 0_u64.. {
+            self.look_for_outdated_voters().await;
             tokio::time::sleep(LOOK).await;
             let replica = &self.shared.replica;
             if replica.revision() == 0 {

@@ -118,13 +118,10 @@ impl<M: Member> RaftGroup<M> {
         Ok(VoterResponse::Yes)
     }
 
-    /// Ends openraft's lease on this follower, so that it can campaign or vote.
-    pub(super) async fn end_lease(&self, term: u64) -> Result<VoterResponse, Error> {
+    /// Ends openraft's lease on this follower, so that it can campaign.
+    pub(super) async fn end_lease(&self) -> Result<(), Error> {
         let vote = self.with_metrics(|metrics| metrics.vote);
-        if vote.leader_id.term == term {
-            self.accept_transfer(vote, ANY_DISK).await?;
-        }
-        Ok(VoterResponse::Yes)
+        self.accept_transfer(vote, ANY_DISK).await
     }
 
     async fn accept_transfer(&self, vote: Vote, successor: DiskId) -> Result<(), Error> {

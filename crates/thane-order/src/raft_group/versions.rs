@@ -1,6 +1,6 @@
-//! Log entries that voters of earlier releases cannot read, and the check that precedes them.
+//! Log entries that voters of 0.1.4 cannot read, and the check that precedes them.
 //!
-//! A voter that is down does not fail the check. If it returns with an earlier release, it rejects
+//! A voter that is down does not fail the check. If it returns with that release, it rejects
 //! those entries and falls behind until it is upgraded. Its state therefore cannot diverge.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use thane::topics::authority::Answer;
 use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
 use crate::member::Member;
-use crate::types::{DiskId, LARGE_TRANSACTIONS, LOG_VERSION, Proposal, SKIPPING, VoterResponse};
+use crate::types::{DiskId, LOG_VERSION, Proposal, SKIPPING, VoterResponse};
 
 /// How long a voter may take to report its version.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
@@ -94,9 +94,7 @@ impl<M: Member> RaftGroup<M> {
             if version >= SKIPPING {
                 Command::allow_skipping(command);
             }
-            if version >= LARGE_TRANSACTIONS {
-                Command::admit(command);
-            }
+            Command::admit(command);
         }
         self.offer(proposal, IsFor::Keys, respond);
     }

@@ -36,11 +36,7 @@ impl Pair {
         let operator = OperatorKey::generate().unwrap();
         let start = async |name: &str, identity: Option<(Mode, Role)>| {
             let own = directory.path().join(name);
-            let builder = Node::builder()
-                .name(name)
-                .bind("127.0.0.1:0")
-                .topics(true)
-                .typed_errors(true);
+            let builder = Node::builder().name(name).bind("127.0.0.1:0").topics(true);
             let mut builder = builder.own_thread().storage(DataDir::open(&own).unwrap());
             if let Some((mode, role)) = identity {
                 let token = operator

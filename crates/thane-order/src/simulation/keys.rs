@@ -102,8 +102,6 @@ impl Client {
         self.was_rejected = verdict == Verdict::Rejected;
         let revision = match verdict {
             Verdict::Committed(revision) => revision,
-            // This is how a member of an earlier release renews a session.
-            Verdict::Renewed(Renewal::Confirmed(_)) => return Some(Outcome::Done(Vec::new())),
             _ => return None,
         };
         self.world.views.acknowledge(revision);
@@ -120,7 +118,10 @@ impl Client {
             .submit(KEYS_TOPIC, renewal, Authority::Required)
             .await
         {
-            Verdict::Renewed(Renewal::Reported(revision, Standing::Live(holdings))) => {
+            Verdict::Renewed(Renewal {
+                revision,
+                standing: Standing::Live(holdings),
+            }) => {
                 assert!(revision >= fence, "the report predates the acquisition");
                 holdings.fence(LOCK) == Some(fence)
             }
@@ -342,16 +343,7 @@ async fn hold(client: &mut Client, rng: &mut SimRng) -> Option<(u64, u64, u64)> 
         sleep(LEASE / 3).await;
         let begun = client.world.now();
         // Like a real holder, it stops in time if it cannot renew the session.
-        let is_earlier_release = rng.chance(0.3);
-        let renewal = async {
-            if is_earlier_release {
-                let outcome = client.decide(&Command::Renew(id)).await;
-                matches!(outcome, Some(Outcome::Done(_)))
-            } else {
-                client.still_holds(id, fence).await
-            }
-        };
-        match timeout(LEASE / 3, renewal).await {
+        match timeout(LEASE / 3, client.still_holds(id, fence)).await {
             Ok(true) => sure_until = begun + lease,
             _ => return (since < sure_until).then_some((fence, since, sure_until)),
         }

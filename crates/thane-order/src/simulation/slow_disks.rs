@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane::consistent::{Command, Outcome, Session, SessionId};
+use thane::consistent::{Command, Session, SessionId};
 use thane::topics::Authority;
 use thane::topics::authority::{KEYS_TOPIC, Standing};
 use thane::topics::proposer::Renewal;
@@ -88,16 +88,25 @@ fn a_lease_that_is_shorter_than_a_sync_lasts_only_while_it_is_renewed() {
         for name in VOTERS {
             world.disk(name).slow(SECOND * 3 / 2);
         }
+        let renewals = Writes::for_renewals(&world, "b", "renewals");
+        let is_renewed = async || {
+            let renewal = Command::Renew(id).encode();
+            let verdict = renewals.submit(KEYS_TOPIC, renewal, Authority::Required);
+            matches!(
+                verdict.await,
+                Verdict::Renewed(Renewal {
+                    standing: Standing::Live(_),
+                    ..
+                })
+            )
+        };
         for _ in 0..20 {
-            let renewal = tokio::time::timeout(SECOND, client.decide(&Command::Renew(id))).await;
-            assert!(matches!(renewal, Ok(Some(Outcome::Done(_)))), "{renewal:?}");
+            assert_eq!(tokio::time::timeout(SECOND, is_renewed()).await, Ok(true));
+            sleep(SECOND / 3).await;
         }
 
         sleep(20 * SECOND).await;
-        assert!(!matches!(
-            client.decide(&Command::Renew(id)).await,
-            Some(Outcome::Done(_))
-        ));
+        assert!(!is_renewed().await);
     });
 }
 
@@ -120,7 +129,7 @@ fn an_ended_session_does_not_keep_the_leader_from_extending_another() {
         let renew =
             |id| renewals.submit(KEYS_TOPIC, Command::Renew(id).encode(), Authority::Required);
         let standing = |verdict| match verdict {
-            Verdict::Renewed(Renewal::Reported(_, standing)) => standing,
+            Verdict::Renewed(Renewal { standing, .. }) => standing,
             other => panic!("{other:?}"),
         };
         for _ in 0..20 {

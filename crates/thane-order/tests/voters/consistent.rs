@@ -353,45 +353,20 @@ async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_transaction_reaches_every_replica_and_an_earlier_release_gets_a_snapshot() {
+async fn a_large_transaction_reaches_every_replica() {
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     let d = other(&net, "d", &members[0].node).await;
     let kv = d.consistent_kv().await.unwrap();
     kv.put("before", "").await.unwrap();
-    // Like an earlier release, `ask_authority` does not announce that it can apply large
-    // transactions.
-    let poll = async |position| {
-        d.ask_authority(
-            0,
-            &Question::Follow {
-                position,
-                wait_ms: 1000,
-            },
-        )
-        .await
-        .unwrap()
-    };
-    // The voter now has a snapshot from before the transaction, which it must not reuse.
-    assert!(matches!(
-        poll(Position {
-            epoch: 1,
-            revision: 1
-        })
-        .await,
-        Answer::Snapshot { .. }
-    ));
-    let before = kv.read(ConsistentStore::position);
-
     let put = |key| Step::Put {
         key: format!("large/{key}").into(),
         value: "".into(),
         flags: 0,
         expects: None,
     };
-    let written = kv
-        .transact((0..limits::LARGE_STEPS_MAX).map(put).collect())
+    kv.transact((0..limits::LARGE_STEPS_MAX).map(put).collect())
         .await
         .unwrap();
     for member in &members {
@@ -399,11 +374,6 @@ async fn a_large_transaction_reaches_every_replica_and_an_earlier_release_gets_a
         kv.catch_up().await.unwrap();
         assert_eq!(kv.list_stale("large/").len(), limits::LARGE_STEPS_MAX);
     }
-    let response = poll(before).await;
-    assert!(
-        matches!(response, Answer::Snapshot { revision, .. } if revision >= written[0].modified),
-        "{response:?}"
-    );
     for member in members {
         member.stop().await;
     }

@@ -397,14 +397,9 @@ fn a_new_member_is_loading_until_it_has_every_record() {
     cluster.converge();
     let new = cluster.add(None);
     let host = cluster.members[new].host;
-    let expect_join = thane_core::ExtendedInput::ExpectJoin { timeout_ms: 15_000 }.encode();
-    cluster
-        .world
-        .command(host, |node, now| {
-            node.command_layer(now, thane_core::ExtendedInput::LAYER, &expect_join)
-        })
-        .unwrap()
-        .unwrap();
+    cluster.world.command(host, |node, now| {
+        node.handle(now, thane_core::Input::ExpectJoin { timeout_ms: 15_000 })
+    });
     let view = cluster.view(new);
     assert_eq!(cluster.freshness(new), Freshness::Loading);
     assert!(cluster.world.run_until(Duration::from_secs(2), |world| {

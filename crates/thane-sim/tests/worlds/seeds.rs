@@ -254,12 +254,12 @@ fn a_seed_that_is_about_to_join_does_not_count_as_another_cluster() {
         site.world.start(late);
         if announces_join {
             site.world.command(late, |node, now| {
-                let command = thane_core::ExtendedInput::ExpectJoin {
-                    timeout_ms: 120_000,
-                }
-                .encode();
-                node.command_layer(now, thane_core::ExtendedInput::LAYER, &command)
-                    .unwrap()
+                node.handle(
+                    now,
+                    thane_core::Input::ExpectJoin {
+                        timeout_ms: 120_000,
+                    },
+                )
             });
         }
         site.run(60);

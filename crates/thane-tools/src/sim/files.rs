@@ -1,13 +1,12 @@
 //! Reading of the simulator's input files as text.
 
-use std::borrow::Cow;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-use anyhow::{anyhow, bail};
+use anyhow::bail;
 use thane_daemon::agent::home;
-use thane_wire::text::{Fault, TextError, decode};
+use thane_wire::text::decode;
 
 use super::room;
 
@@ -15,8 +14,6 @@ use super::room;
 const TEXT_BYTES_MAX: u64 = 64 << 20;
 /// Maximum size of a table, which is enough for 20,000 locations.
 const TABLE_BYTES_MAX: u64 = 8 << 30;
-/// The number of bytes that are inspected before the rest of the file is read.
-const HEAD_BYTES: u64 = 4096;
 /// The memory needed to read a table, as a multiple of its size.
 const TABLE_COPIES: u64 = 5;
 
@@ -25,12 +22,10 @@ const TABLE_COPIES: u64 = 5;
 /// # Errors
 /// A sentence that explains why the file cannot be read, or where it is not valid text.
 pub(super) fn text(path: &str) -> anyhow::Result<String> {
-    let bytes = bytes(path, TEXT_BYTES_MAX)?;
-    decode(&bytes).map(Cow::into_owned).map_err(Into::into)
+    read(path, TEXT_BYTES_MAX)
 }
 
-/// Reads a table of numbers. Its names are only compared with each other, so any code page is
-/// acceptable.
+/// Reads a table of numbers.
 ///
 /// # Errors
 /// A sentence that explains why the file cannot be read.
@@ -46,15 +41,8 @@ pub(super) fn table(path: &str) -> anyhow::Result<String> {
             room.limit
         );
     }
-    let bytes = bytes(path, TABLE_BYTES_MAX)?;
-    match decode(&bytes) {
-        Ok(text) => Ok(text.into_owned()),
-        Err(TextError {
-            what: Fault::NotUtf8(_),
-            ..
-        }) => Ok(bytes.iter().copied().map(char::from).collect()),
-        Err(error) => Err(error.into()),
-    }
+    // A pipe or a device has no size, and may be endless.
+    read(path, size.clamp(TEXT_BYTES_MAX, TABLE_BYTES_MAX))
 }
 
 /// Resolves a path in a scenario file: relative to that file if it exists there, or else to the
@@ -70,67 +58,13 @@ pub(super) fn beside(scenario: &str, name: &str) -> String {
     }
 }
 
-fn bytes(path: &str, most: u64) -> anyhow::Result<Vec<u8>> {
-    let file = File::open(home::expand(path)?)?;
-    // Check the start first, because a binary file is easy to recognize and may be endless.
-    let mut head = file.take(HEAD_BYTES);
+fn read(path: &str, most: u64) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
-    head.read_to_end(&mut bytes)?;
-    check_head(&bytes)?;
-    let mut rest = head.into_inner().take(most);
-    rest.read_to_end(&mut bytes)?;
+    File::open(home::expand(path)?)?
+        .take(most + 1)
+        .read_to_end(&mut bytes)?;
     if bytes.len() as u64 > most {
         bail!("it is larger than {}", room::size_text(most));
     }
-    Ok(bytes)
-}
-
-/// Rejects a file whose first bytes show that it is not text.
-fn check_head(head: &[u8]) -> anyhow::Result<()> {
-    match head {
-        [0x1f, 0x8b, ..] => Err(anyhow!(
-            "it is compressed; decompress it first, for example with gunzip"
-        )),
-        [b'P', b'K', 3, 4, ..] => Err(anyhow!(
-            "it is a spreadsheet or an archive; save the table as CSV"
-        )),
-        _ => match decode(head) {
-            Err(
-                error @ TextError {
-                    what: Fault::Zero | Fault::Utf32,
-                    ..
-                },
-            ) => Err(error.into()),
-            // The sample may end in the middle of a character.
-            _ => Ok(()),
-        },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn binary_files_are_recognized_by_their_first_bytes() {
-        for (head, says) in [
-            (&b"\x1f\x8b\x08"[..], "compressed"),
-            (b"PK\x03\x04", "spreadsheet"),
-            (&[0; 64], "binary"),
-        ] {
-            assert!(
-                check_head(head).is_err_and(|why| why.to_string().contains(says)),
-                "{head:?}"
-            );
-        }
-        for head in [
-            &b"0,1\n1,0"[..],
-            b"K\xf6ln;1",
-            b"\xff\xfe0\0,\x00",
-            b"0\0,\x001\0",
-            b"0,\xc3",
-        ] {
-            assert!(check_head(head).is_ok(), "{head:?}");
-        }
-    }
+    Ok(decode(&bytes)?.into_owned())
 }

@@ -241,7 +241,7 @@ impl ResponseDecoder {
     /// The error of the response that [`next_incoming`](Self::next_incoming) has just returned, or
     /// `None` for a success.
     ///
-    /// If the agent sent no kind, the error is [classified by its message](crate::legacy_errors).
+    /// If the agent sent no kind, the error is [classified by its message](crate::serf_errors).
     pub fn error_of(&self, response: &Response) -> Option<Error> {
         (!response.error.is_empty()).then(|| self.class.error(&response.error))
     }

@@ -155,7 +155,6 @@ wire! {
     map Payloads { cursor: "Cursor", payloads: "Payloads" }
     map CreateTopic { name: "Name", settings: "Settings" }
     map DeleteTopic { name: "Name" }
-    // Agents on earlier versions do not use the shard key.
     map Publish { key: "Key" if set, messages: "Messages", topic: "Topic" }
     map ReadTopic {
         catches_up: "CatchUp" if set, count: "Count", from: "From", portable: "Portable" if set, topic: "Topic", wait_ns: "Wait",

@@ -187,7 +187,7 @@ impl Class {
         match (self.kind, self.code) {
             (Some(kind), Some(code)) => Error::coded(code, message).with_kind(kind),
             (Some(kind), None) => Error::new(kind, message),
-            (None, _) => crate::legacy_errors::agent_error(message),
+            (None, _) => crate::serf_errors::agent_error(message),
         }
     }
 }

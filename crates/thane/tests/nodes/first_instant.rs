@@ -13,7 +13,6 @@ fn builder(net: &Network, name: &str) -> Builder {
         .test_network(net)
         .topics(true)
         .kv(true)
-        .typed_errors(true)
 }
 
 #[tokio::test(start_paused = true)]

@@ -124,7 +124,6 @@ async fn a_call_cannot_impersonate_another_member() {
         callers
     });
     assert_eq!(b.call("a", 1, "hello", DEADLINE).await.unwrap(), "hello");
-    assert_eq!(a.unproven_members().await.unwrap(), [""; 0]);
     for (name, why) in [
         ("b", "a received no proof that the caller is b"),
         ("a", "\"a\" is the name of the member that was called"),

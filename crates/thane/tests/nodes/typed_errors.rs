@@ -1,4 +1,4 @@
-//! Errors from Thane's own layers have a kind, but only for applications that opt in.
+//! Errors from Thane's own layers have a kind.
 
 use thane::consistent::ConsistentError;
 use thane::kv::WriteError;
@@ -6,14 +6,14 @@ use thane::{CommandError, ErrorKind, Node};
 
 /// One failure from each place that creates them: the core's layers, the shared store, and the
 /// library itself.
-async fn failures(typed_errors: bool) -> Vec<CommandError> {
+async fn failures() -> Vec<CommandError> {
     let builder = Node::builder()
         .name("a")
         .bind("127.0.0.1:0")
         .topics(true)
         .kv(true)
         .cell("east");
-    let node = builder.typed_errors(typed_errors).start().await.unwrap();
+    let node = builder.start().await.unwrap();
     let refused = |error| match error {
         WriteError::Refused(error) => error,
         other => panic!("{other:?}"),
@@ -33,18 +33,12 @@ async fn failures(typed_errors: bool) -> Vec<CommandError> {
 }
 
 #[tokio::test]
-async fn failures_are_typed_only_on_request_and_keep_their_messages() {
+async fn failures_have_a_kind() {
     use ErrorKind::{Conflict, Invalid, NotFound, Unavailable};
 
-    let plain = failures(false).await;
-    let typed = failures(true).await;
+    let typed = failures().await;
     let kinds: Vec<_> = typed.iter().map(CommandError::kind).collect();
     assert_eq!(kinds, [NotFound, Conflict, Invalid, Invalid, Unavailable]);
-    let as_before: Vec<_> = typed
-        .iter()
-        .map(|error| CommandError::Layer(error.to_string()))
-        .collect();
-    assert_eq!(plain, as_before);
 }
 
 #[test]

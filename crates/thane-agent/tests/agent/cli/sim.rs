@@ -122,7 +122,7 @@ fn a_matrix_next_to_the_scenario_is_found_from_any_directory() {
     )
     .unwrap();
     // The format that Excel saves in a German locale, in the Windows code page.
-    let table = b"\xd6lprinz;K\xf6ln;Z\xfcrich\r\nK\xf6ln;0;12,5\r\nZ\xfcrich;12,5;0\r\n";
+    let table = "\u{feff}Ölprinz;Köln;Zürich\r\nKöln;0;12,5\r\nZürich;12,5;0\r\n";
     std::fs::write(&matrix, table).unwrap();
     let answer = sim(&[&setup, "-seed=1"]);
     assert_eq!(answer.exit_code, Some(0), "{answer:?}");
@@ -140,12 +140,8 @@ fn a_matrix_next_to_the_scenario_is_found_from_any_directory() {
             .contains("rtt.csv: line 2 has 1 cells, but other lines have 2"),
         "{answer:?}"
     );
-    std::fs::write(&matrix, b"PK\x03\x04").unwrap();
-    assert!(
-        sim(&[&setup])
-            .stderr
-            .contains("it is a spreadsheet or an archive; save the table as CSV")
-    );
+    std::fs::write(&matrix, b"PK\x03\x04\x14\0").unwrap();
+    assert!(sim(&[&setup]).stderr.contains("save the file as UTF-8"));
     // Notepad's "Unicode" (UTF-16), and a character in an undeclared encoding.
     let text = "\u{feff}nodes = 4\nduration = \"1s\"\n";
     std::fs::write(

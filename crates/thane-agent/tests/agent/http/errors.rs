@@ -255,35 +255,3 @@ fn the_rpc_sends_kinds_only_to_clients_that_ask_for_them() {
         (&json!("unreachable"), &json!({"Num": 0}))
     );
 }
-
-/// Earlier releases of the commands search these messages, so rewording one must keep its fragment.
-#[test]
-fn messages_keep_the_fragments_that_earlier_clients_search_for() {
-    let folders = Folders::new();
-    let data = format!("-data-dir={}", folders.of("a"));
-    let a = Agent::with_http(34, &["-node=a", "-cell=east", "-voters=a", &data]);
-    assert_eq!(a.ask("PUT", "topics/t", "").status, 200);
-    a.until_ok("POST", "sessions");
-    let long = "x".repeat(2000);
-    for (method, path, body) in [
-        ("GET", "explain/nobody", ""),
-        ("GET", "cells/members?cell=nowhere", ""),
-        ("POST", "topics/nowhere/messages", "x"),
-        ("GET", "topics/t/messages?from=there", ""),
-        ("PUT", "sessions/00000000-0000-0000-0000-000000000000", ""),
-        ("GET", "members?name=a**", ""),
-        ("POST", "events/deploy", &long),
-        ("POST", "queries/load", &long),
-        ("POST", "queries/_serf_x", ""),
-        ("PUT", "tags", &json!({"set": {"a": long}}).to_string()),
-        ("POST", "keyring", "???"),
-    ] {
-        let answer = a.ask(method, path, body);
-        let code = thane_wire::legacy_errors::agent_error(answer.body.trim_end()).code();
-        assert_eq!(
-            code.map(thane::ErrorCode::name),
-            Some(answer.error().2),
-            "{method} {path}: {answer:?}"
-        );
-    }
-}

@@ -1,7 +1,6 @@
 //! The output of `consul kv export`: one JSON array, with values in base64.
 
 use std::collections::BTreeMap;
-use std::io;
 
 use anyhow::bail;
 use base64::Engine as _;
@@ -11,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use thane_term::output::Failure;
 
-use super::{NOTHING_IMPORTED, unreadable};
+use super::NOTHING_IMPORTED;
 
 /// The fields that only Thane's own documents have. Their values are not base64.
 const OWN_FIELDS: [&str; 7] = ["base64", "counter", "set", "map", "ends", "time", "version"];
@@ -56,20 +55,10 @@ fn misspelled_value(entry: &Fields) -> Option<&String> {
     entry.keys().find(|field| !is_known(field))
 }
 
-/// Parses the file `name`, given its first line that is not blank, and the numbered lines after it.
-pub(super) fn parse(
-    name: &str,
-    (first_number, first_line): (u64, &str),
-    rest: impl Iterator<Item = (u64, io::Result<String>)>,
-) -> Result<Vec<ConsulKey>, Failure> {
+/// Parses the contents of the file `name`.
+pub(super) fn parse(name: &str, text: &str) -> Result<Vec<ConsulKey>, Failure> {
     let invalid = |reason: String| Failure::new(format!("{name}: {reason}. {NOTHING_IMPORTED}"));
-    // The blank lines keep the line numbers in errors correct.
-    let mut text = "\n".repeat(first_number as usize - 1) + first_line;
-    for (number, line) in rest {
-        text.push('\n');
-        text.push_str(&line.map_err(|error| invalid(unreadable(number, &error)))?);
-    }
-    let entries: Vec<Fields> = serde_json::from_str(&text).unwrap_or_default();
+    let entries: Vec<Fields> = serde_json::from_str(text).unwrap_or_default();
     let mut fields = entries.iter().flat_map(Fields::keys);
     if let Some(field) = fields.find(|field| OWN_FIELDS.contains(&field.as_str())) {
         return Err(invalid(format!(
@@ -81,7 +70,7 @@ pub(super) fn parse(
             "An entry has no 'value', and has the unknown field '{field}'"
         )));
     }
-    let keys: Vec<ConsulKey> = serde_json::from_str(&text).map_err(|error| {
+    let keys: Vec<ConsulKey> = serde_json::from_str(text).map_err(|error| {
         invalid(format!(
             "This JSON array is not the output of 'consul kv export': {error}"
         ))

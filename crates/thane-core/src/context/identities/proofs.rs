@@ -52,7 +52,7 @@ impl Context {
 
     /// Returns whether a member's entry lacks the signature of the key with which that member
     /// authenticates. Digests do not reveal a missing signature, because they must match the
-    /// digests of earlier releases, which drop signatures.
+    /// digests that 0.1.4 computes.
     pub(crate) fn is_proof_outdated(&self, id: MemberId) -> bool {
         let (Some(identities), entry) = (&self.identities, &self.table[id]) else {
             return false;

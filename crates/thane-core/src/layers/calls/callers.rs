@@ -54,7 +54,7 @@ pub(super) fn check_caller(
     }
     let is_authenticated = cx.authenticated_sender() == Some(by);
     if proof.is_empty() {
-        // Trust members whose release does not support proofs.
+        // A member without topics has no key to prove its name with.
         let can_prove = cx.cx.table[id].abilities.has(Capabilities::SIGNED_CALLS);
         return if can_prove && !is_authenticated {
             Err(Error::denied(format!(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::api::output::StreamId;
 
 /// Maximum number of streams that stay open, without the [additional
-/// ones](crate::ExtendedInput::AllowCallers).
+/// ones](crate::Input::AllowCallers).
 pub(super) const KEPT_MAX: usize = 256;
 /// Maximum number of further streams, which are closed after one response. With [`KEPT_MAX`], it
 /// leaves a quarter of a node's inbound streams to probes and state exchanges.

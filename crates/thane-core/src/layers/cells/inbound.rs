@@ -1,6 +1,6 @@
 //! Incoming streams from other cells, and from members that use this node as their gateway.
 //!
-//! A caller that offers a [`Link`] gets one. Older releases make a single call on each stream.
+//! Each stream carries a [`Link`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,19 +14,17 @@ use super::link::{
 use super::messages::{CallError, Intent, Message, Notification, PING, Pong, Request, Transfer};
 use super::outbound::{Caller, Delivery};
 use super::quota::{CALLS_MAX, Quota};
-use super::{BODY_BYTES_MAX, Cells, RESPONSE_BYTES_MAX, STREAMS_MAX, directory, set_timer, timer};
+use super::{BODY_BYTES_MAX, Cells, RESPONSE_BYTES_MAX, STREAMS_MAX, directory};
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::LayerContext;
+use crate::membership::capabilities::OUTDATED_REMEDY;
 use crate::trust::grant::Role;
 use crate::util::time::Time;
 
 /// Maximum number of streams on which calls are served. The rest of the node's inbound streams are
 /// left for the local cell.
 const CLIENTS_MAX: usize = 384;
-/// Maximum keep-alive interval. It stays within the default stream timeout, even if this cell uses
-/// a longer timeout.
-const KEEP_ALIVE_MAX: Duration = Duration::from_secs(3);
 /// Time that a new link has to deliver its first request before it counts as idle.
 const FIRST_CALL_MAX: Duration = Duration::from_secs(5);
 /// Maximum total size of the partially received requests.
@@ -45,15 +43,13 @@ pub(super) struct Inbound {
     last_id: u64,
     quota: Quota,
     uploads_bytes: usize,
-    is_keep_alive_set: bool,
 }
 
 /// The calling end of a stream.
 #[derive(Debug)]
 struct Client {
     may_relay: bool,
-    /// `None` if the stream carries a single call.
-    link: Option<Link>,
+    link: Link,
     /// The ID of each call, by its number on this stream.
     calls: BTreeMap<u64, u64>,
     /// The partially received requests. `None` marks a request for which there was no room.
@@ -70,8 +66,6 @@ struct Served {
     stage: Stage,
     /// The size of the response so far.
     size: usize,
-    /// The response so far, if the stream needs the whole response in one message.
-    collected: Vec<u8>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,31 +81,21 @@ impl Inbound {
         self.clients.len()
     }
 
-    pub(super) fn links(&self) -> usize {
-        self.clients
-            .values()
-            .filter(|client| client.link.is_some())
-            .count()
-    }
-
     pub(super) fn calls(&self) -> usize {
         self.calls.len()
     }
 
     fn link(&mut self, stream: StreamId) -> Option<&mut Link> {
-        self.clients.get_mut(&stream)?.link.as_mut()
+        Some(&mut self.clients.get_mut(&stream)?.link)
     }
 
-    /// A call that awaits its answer, and the link that it arrived on, if any.
-    fn unanswered(&mut self, id: u64) -> Option<(&mut Served, Option<&mut Link>)> {
+    /// A call that awaits its answer, and the link that it arrived on.
+    fn unanswered(&mut self, id: u64) -> Option<(&mut Served, &mut Link)> {
         let served = self
             .calls
             .get_mut(&id)
             .filter(|served| served.stage != Stage::Answered)?;
-        let link = self
-            .clients
-            .get_mut(&served.stream)
-            .and_then(|client| client.link.as_mut());
+        let link = &mut self.clients.get_mut(&served.stream)?.link;
         Some((served, link))
     }
 
@@ -120,10 +104,7 @@ impl Inbound {
         self.quota.release(served.service);
         if let Some(client) = self.clients.get_mut(&served.stream) {
             client.calls.remove(&served.number);
-            client
-                .link
-                .iter_mut()
-                .for_each(|link| link.discard(served.number));
+            client.link.discard(served.number);
         }
         Some(served)
     }
@@ -160,16 +141,6 @@ impl Inbound {
             .unwrap_or(Some(Vec::new()))?;
         self.uploads_bytes -= bytes.len();
         Some(bytes)
-    }
-
-    fn keep_alive_later(&mut self, cx: &mut LayerContext<'_>) {
-        if !std::mem::replace(&mut self.is_keep_alive_set, true) {
-            set_timer(
-                cx,
-                timer::KEEP_ALIVE,
-                (cx.config().tcp_timeout / 3).min(KEEP_ALIVE_MAX),
-            );
-        }
     }
 }
 
@@ -213,33 +184,27 @@ impl Cells {
                     intent,
                 }),
             ) => {
-                let refusal = self.refusal(cx, &fleet, &intent).or_else(|| {
-                    let is_full = matches!(intent, Intent::Call { .. }) && !self.admit_client(cx);
-                    is_full.then(|| format!("{} {BUSY}", cx.own_name()))
+                let is_outdated = matches!(intent, Intent::Call { link: 0, .. });
+                let refusal = is_outdated.then(|| {
+                    format!(
+                        "{} does not work with Thane 0.1.0; {OUTDATED_REMEDY}",
+                        cx.own_name()
+                    )
                 });
+                let refusal = refusal
+                    .or_else(|| self.refusal(cx, &fleet, &intent))
+                    .or_else(|| {
+                        let is_full =
+                            matches!(intent, Intent::Call { .. }) && !self.admit_client(cx);
+                        is_full.then(|| format!("{} {BUSY}", cx.own_name()))
+                    });
                 let Some(reason) = refusal else {
                     return self.welcome(cx, stream, &cell, &intent);
                 };
                 report_refusal(cx, &format!("a stream from cell {cell:.64}"), &reason);
                 close_with(cx, stream, &Message::Refused(reason));
             }
-            (
-                Some(Client {
-                    link: None, calls, ..
-                }),
-                Some(Message::Request(request)),
-            ) if calls.is_empty() => {
-                let opening = Opening {
-                    request,
-                    members: 0,
-                    is_repeatable: false,
-                    credit: 0,
-                    role: None,
-                    needs_locks_role: false,
-                };
-                self.accept_call(cx, stream, 0, opening);
-            }
-            (Some(Client { link: Some(_), .. }), Some(Message::Frames { sequence, frames })) => {
+            (Some(_), Some(Message::Frames { sequence, frames })) => {
                 if let Err(violation) = self.client_sent(cx, stream, sequence, frames) {
                     violation.report(cx);
                     self.drop_client(cx, stream);
@@ -282,9 +247,7 @@ impl Cells {
         let idle = self.inbound.clients.iter_mut().filter(|(_, client)| {
             client.calls.is_empty() && client.uploads.is_empty() && client.idle_from <= cx.now()
         });
-        let links = idle.filter_map(|(stream, client)| {
-            Some((client.idle_from, *stream, client.link.as_mut()?))
-        });
+        let links = idle.map(|(stream, client)| (client.idle_from, *stream, &mut client.link));
         let Some((_, stream, link)) = links.min_by_key(|(idle_from, ..)| *idle_from) else {
             return false;
         };
@@ -318,26 +281,17 @@ impl Cells {
     }
 
     fn add_client(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, from: &str, offer: u64) {
-        let (link, reply) = if offer == 0 {
-            self.inbound.keep_alive_later(cx);
-            (None, Message::Ready)
-        } else {
-            cx.set_idle_timeout(stream, SILENCE_MAX);
-            let first = first_sequence(cx);
-            (
-                Some(Link::new(cx.now(), offer, first)),
-                Message::Linked { first },
-            )
-        };
+        cx.set_idle_timeout(stream, SILENCE_MAX);
+        let first = first_sequence(cx);
         let client = Client {
             may_relay: self.own.is_gateway && from == self.own.name,
-            link,
+            link: Link::new(cx.now(), offer, first),
             calls: BTreeMap::new(),
             uploads: BTreeMap::new(),
             idle_from: cx.now() + FIRST_CALL_MAX,
         };
         self.inbound.clients.insert(stream, client);
-        _ = cx.answer(stream, &wire::encode(&reply));
+        _ = cx.answer(stream, &wire::encode(&Message::Linked { first }));
     }
 
     fn client_sent(
@@ -400,29 +354,6 @@ impl Cells {
         }
     }
 
-    /// Keeps single-call streams from timing out. On a link, the caller's pings do that.
-    pub(super) fn keep_alive(&mut self, cx: &mut LayerContext<'_>) {
-        self.inbound.is_keep_alive_set = false;
-        let singles = self
-            .inbound
-            .clients
-            .iter()
-            .filter(|(_, client)| client.link.is_none());
-        let singles: Vec<_> = singles
-            .map(|(stream, client)| (*stream, client.calls.len()))
-            .collect();
-        for (stream, calls) in singles {
-            if !cx.is_open(stream) {
-                self.drop_client(cx, stream);
-                continue;
-            }
-            if calls > 0 {
-                _ = cx.answer(stream, &wire::encode(&Message::Pending));
-            }
-            self.inbound.keep_alive_later(cx);
-        }
-    }
-
     // ---- requests ----
 
     fn request_arrived(
@@ -465,9 +396,6 @@ impl Cells {
                 call: number,
                 outcome,
             });
-        } else {
-            close_with(cx, stream, &Message::Answer(outcome));
-            self.drop_client(cx, stream);
         }
     }
 
@@ -519,10 +447,7 @@ impl Cells {
         let id = *last_id;
         let service = request.service;
         client.calls.insert(number, id);
-        client
-            .link
-            .iter_mut()
-            .for_each(|link| link.begin(number, credit));
+        client.link.begin(number, credit);
         calls.insert(
             id,
             Served {
@@ -531,7 +456,6 @@ impl Cells {
                 service,
                 stage,
                 size: 0,
-                collected: Vec::new(),
             },
         );
         if stage == Stage::Relayed {
@@ -559,7 +483,7 @@ impl Cells {
                 live: cx.live() as u64,
                 failed: cx.failed() as u64,
             };
-            return self.answer(cx, id, Ok(wire::encode(&pong).into()));
+            return self.answer(id, Ok(wire::encode(&pong).into()));
         }
         cx.tell_with_role(
             &Notification::Called {
@@ -595,17 +519,16 @@ impl Cells {
         let stage = served.stage;
         let bytes = part.len();
         served.size += bytes;
-        match (check_size(served.size, link.is_some()), link) {
-            (Err(too_large), _) => {
-                self.answer(cx, id, Err(too_large));
+        match check_size(served.size) {
+            Err(too_large) => {
+                self.answer(id, Err(too_large));
                 self.stop_work(cx, id, stage);
             }
-            (Ok(()), Some(link)) if bytes > 0 => {
+            Ok(()) if bytes > 0 => {
                 link.write(served.number, part);
                 self.unsent.insert(served.stream);
             }
-            (Ok(()), _) => {
-                served.collected.extend_from_slice(&part);
+            Ok(()) => {
                 self.part_sent(
                     cx,
                     id,
@@ -620,12 +543,7 @@ impl Cells {
     }
 
     /// Ends a call with the last part of its response, or with an error.
-    pub(super) fn answer(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        id: u64,
-        answer: Result<Bytes, CallError>,
-    ) {
+    pub(super) fn answer(&mut self, id: u64, answer: Result<Bytes, CallError>) {
         let Some((served, link)) = self.inbound.unanswered(id) else {
             return;
         };
@@ -633,15 +551,9 @@ impl Cells {
         let stream = served.stream;
         let answer = answer
             .map_err(shortened)
-            .and_then(|last| check_size(served.size + last.len(), link.is_some()).map(|()| last));
-        if let Some(link) = link {
-            link.finish(served.number, answer);
-            self.unsent.insert(stream);
-        } else {
-            let whole = answer.map(|last| [&served.collected, &last[..]].concat().into());
-            close_with(cx, stream, &Message::Answer(whole));
-            self.drop_client(cx, stream);
-        }
+            .and_then(|last| check_size(served.size + last.len()).map(|()| last));
+        link.finish(served.number, answer);
+        self.unsent.insert(stream);
     }
 
     /// Reports this gateway's round-trip time to the member on whose behalf it called a cell.
@@ -701,15 +613,10 @@ impl Cells {
     }
 }
 
-fn check_size(size: usize, has_link: bool) -> Result<(), CallError> {
-    match size {
-        ..=BODY_BYTES_MAX => Ok(()),
-        _ if !has_link => Err(CallError::Failed(
-            "the response exceeds 1 MiB, which is the limit for older releases; upgrade the \
-             calling agent and its gateways, or request less data"
-                .to_owned(),
-        )),
-        _ if size <= RESPONSE_BYTES_MAX => Ok(()),
-        _ => Err(CallError::too_large()),
+fn check_size(size: usize) -> Result<(), CallError> {
+    if size <= RESPONSE_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(CallError::too_large())
     }
 }

@@ -37,37 +37,26 @@ pub(super) enum Message {
     },
     /// Asks a subscriber to compare.
     Changed,
-    /// The reply to an [`Intent::Call`] if the stream is to carry a single call.
-    Ready,
-    Request(Request),
-    /// Keeps the stream open while the application handles the request.
-    Pending,
-    Answer(Result<Bytes, CallError>),
-    /// The reply to an [`Intent::Call`] that accepts its offer of a link, with the first sequence
+    /// The reply to an [`Intent::Call`], with the first sequence
     /// number to send.
-    Linked {
-        first: u64,
-    },
+    Linked { first: u64 },
     /// Every further message on a link.
-    Frames {
-        sequence: u64,
-        frames: Vec<Frame>,
-    },
+    Frames { sequence: u64, frames: Vec<Frame> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Intent {
     /// Asks for the summary of the sender's own cell.
     LookUp,
-    /// Older releases ignore the request for a subscription, because it ends the message.
+    /// Compares the shared keys, and may request a subscription.
     Compare(Digests, Option<Opener>),
     /// Asks whether the receiver can serve calls for this cell, which has roughly `members`
     /// members.
     Call {
         cell: String,
         members: u64,
-        /// If nonzero, offers a link whose first message to the caller has this sequence number.
-        /// Older releases ignore it, because it is the last field of the message.
+        /// The sequence number of the link's first message to the caller. It is 0 from Thane 0.1.0,
+        /// which has no links and is refused.
         link: u64,
     },
 }
@@ -109,7 +98,7 @@ impl From<CallError> for crate::Error {
             CallError::Unreached(message) => Self::unreachable(message),
             CallError::Uncertain => Self::in_doubt(error.to_string()),
             // Between cells, the services of every release report a failure as bare text.
-            CallError::Failed(message) => thane_wire::legacy_errors::agent_error(&message),
+            CallError::Failed(message) => thane_wire::serf_errors::agent_error(&message),
         }
     }
 }
@@ -227,16 +216,13 @@ pub enum Notification {
     },
 }
 
+// The messages 5 to 8 belong to Thane 0.1.0.
 wire! {
     enum Message {
         1 Hello { fleet, cell, intent },
         2 Refused(reason),
         3 Summary(summary),
         4 Compared { cell, digests, records: Last },
-        5 Ready,
-        6 Request(request),
-        7 Pending,
-        8 Answer(answer: Outcome),
         20 Linked { first },
         21 Frames { sequence, frames: Most<FRAMES_MAX> },
         22 Changed
@@ -313,8 +299,7 @@ mod tests {
             contents: 1,
             seen: 2,
         };
-        let retry_for = Duration::from_micros(9);
-        let cases: [(_, &[u8]); 11] = [
+        let cases: [(_, &[u8]); 6] = [
             (hello(Intent::LookUp), b"\x01\xa1f\xa1a\x01"),
             (
                 hello(Intent::Compare(digests, None)),
@@ -338,19 +323,6 @@ mod tests {
                 },
                 b"\x04\xa1b\x01\x02",
             ),
-            (Message::Ready, b"\x05"),
-            (
-                Message::Request(Request {
-                    cell: "b".into(),
-                    service: 3,
-                    body: "x".into(),
-                    retry_for,
-                }),
-                b"\x06\xa1b\x03\xc4\x01x\x09",
-            ),
-            (Message::Pending, b"\x07"),
-            (Message::Answer(Ok("x".into())), b"\x08\xc3\xc4\x01x"),
-            (Message::Answer(Err(CallError::Uncertain)), b"\x08\xc2\x02"),
         ];
         for (message, bytes) in cases {
             assert_eq!(wire::encode(&message), bytes, "{message:?}");

@@ -93,8 +93,6 @@ pub(super) struct Outbound {
     connections: BTreeMap<StreamId, Connection>,
     /// The connection that new calls use for each contact.
     shared: BTreeMap<Contact, StreamId>,
-    /// The contacts that run an older release, and so need a connection for each call.
-    without_links: BTreeSet<SocketAddr>,
     /// The calls that wait for a free stream.
     starved: BTreeSet<Caller>,
     agenda: Agenda<Due>,
@@ -631,7 +629,7 @@ impl Cells {
             Caller::Application(id) => {
                 cx.tell(&wire::encode(&Notification::Ended { id, answer, took }));
             }
-            Caller::Member(id) => self.answer(cx, id, answer),
+            Caller::Member(id) => self.answer(id, answer),
         }
     }
 }

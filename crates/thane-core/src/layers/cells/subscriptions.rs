@@ -139,7 +139,7 @@ impl Subscriptions {
         self.all.get(&addr).is_some_and(|it| it.works(now))
     }
 
-    /// Whether the sources run an earlier release, or have no room.
+    /// Whether the sources have refused the subscription.
     pub(super) fn is_refused(&self) -> bool {
         self.refusals >= REFUSALS_MAX && self.all.values().all(|it| it.records.is_none())
     }

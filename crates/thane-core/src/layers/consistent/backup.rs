@@ -91,7 +91,6 @@ impl ConsistentStore {
             sessions: self.sessions.clone(),
             delays: self.delays.clone(),
             capacity: self.capacity,
-            has_outgrown_fixed_limits: self.has_outgrown_fixed_limits,
             ..Self::default()
         };
         restored.epochs.begin(epoch, self.revision);
@@ -116,11 +115,6 @@ impl ConsistentStore {
         for (_, key) in &self.locks {
             restored.replace(key, self.pairs.get(key).cloned());
         }
-        let exceeds = restored
-            .pairs
-            .iter()
-            .any(|pair| restored.exceeds_fixed_limits(&pair.key));
-        restored.has_outgrown_fixed_limits |= exceeds;
         if restored.bytes() > self.bytes_max_with_reserve() {
             Err(Why::Full)
         } else {

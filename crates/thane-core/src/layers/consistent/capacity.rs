@@ -27,8 +27,7 @@ pub(super) enum Purpose {
 }
 
 impl Command {
-    /// Encodes a [`Command::Lead`] that also sets the capacity. Earlier releases read it as a plain
-    /// `Lead`.
+    /// Encodes a [`Command::Lead`] that also sets the capacity.
     pub fn lead_with_capacity(epoch: u64, bytes: usize) -> Bytes {
         wire::encode(&(Self::Lead { epoch }, bytes as u64)).into()
     }
@@ -71,19 +70,8 @@ impl ConsistentStore {
         self.capacity > 0
     }
 
-    /// Whether a replica of Thane 0.1.1 gets the same state from the commands so far.
-    pub const fn suits_earlier_releases(&self) -> bool {
-        !self.has_outgrown_fixed_limits
-    }
-
     pub(super) fn resize(&mut self, capacity: u64) {
         self.capacity = capacity;
-        self.has_outgrown_fixed_limits |= capacity < BYTES_MAX as u64;
-    }
-
-    /// Whether this key or the store's size exceeds the limits of earlier releases.
-    pub(super) const fn exceeds_fixed_limits(&self, key: &str) -> bool {
-        key.len() > KEY_BYTES_MAX || self.bytes() > BYTES_MAX
     }
 
     /// Whether the store may grow to `total` bytes by a pair of `size` bytes.
@@ -202,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_releases_can_follow_until_their_limits_are_exceeded() {
+    fn only_a_store_with_a_capacity_takes_long_keys() {
         let long_key = "k".repeat(LONG_KEY_BYTES_MAX);
         assert_eq!(
             put(&mut ConsistentStore::default(), &long_key, 0),
@@ -213,9 +201,7 @@ mod tests {
             put(&mut store, &format!("{long_key}k"), 0),
             Err(Why::Invalid)
         );
-        assert!(store.suits_earlier_releases() && !resized(CAPACITY_MIN).suits_earlier_releases());
         assert_eq!(put(&mut store, &long_key, 0), Ok(()));
-        assert!(!store.suits_earlier_releases());
         assert_eq!(ConsistentStore::decode(&store.encode()), Ok(store));
     }
 
@@ -227,9 +213,6 @@ mod tests {
         let store =
             ConsistentStore::decode(&[1, 1, 0x90, 0x90, 0x90, 0x90, 0xce, 0x10, 0, 0, 0, 0xc3])
                 .unwrap();
-        assert_eq!(
-            (store.bytes_max(), store.suits_earlier_releases()),
-            (256 << 20, false)
-        );
+        assert_eq!(store.bytes_max(), 256 << 20);
     }
 }

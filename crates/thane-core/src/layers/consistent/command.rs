@@ -267,9 +267,8 @@ impl Command {
 
     /// Marks an encoded large transaction as safe to apply, and leaves other commands unchanged.
     ///
-    /// Earlier releases reject large transactions, and all replicas must reach the same outcome.
-    /// This release therefore rejects them too, unless they have this mark. Only a leader adds the
-    /// mark, and it keeps marked commands away from replicas of earlier releases.
+    /// Stored logs have large transactions that were rejected, and a replay must reach the same
+    /// outcome. They are therefore rejected unless they have this mark, which every leader adds.
     pub fn admit(encoded: &mut Bytes) {
         if Self::needs_admission(encoded) {
             *encoded = [&[ADMITTED], &encoded[1..]].concat().into();

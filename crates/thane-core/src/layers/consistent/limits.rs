@@ -21,8 +21,7 @@ pub const LONG_KEY_BYTES_MAX: usize = 8 << 10;
 pub const VALUE_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of steps in a transaction that every release can apply.
 pub const STEPS_MAX: usize = 64;
-/// Maximum number of steps in a large transaction, as in Consul. Transactions with more than
-/// [`STEPS_MAX`] steps are rejected as invalid while a voter runs an earlier release.
+/// Maximum number of steps in a large transaction, as in Consul.
 pub const LARGE_STEPS_MAX: usize = 128;
 /// Revisions at or above this value count microseconds since 1970, as in earlier releases. A new
 /// cluster's revisions stay far below it.

@@ -39,6 +39,7 @@ struct Head {
 /// The fields after the pairs.
 struct Tail {
     capacity: u64,
+    /// Keeps a voter of 0.1.4 from serving a replica of 0.1.1, which would diverge.
     has_outgrown_fixed_limits: bool,
 }
 
@@ -58,7 +59,7 @@ impl ConsistentStore {
         };
         let tail = Tail {
             capacity: self.capacity,
-            has_outgrown_fixed_limits: self.has_outgrown_fixed_limits,
+            has_outgrown_fixed_limits: self.is_resized(),
         };
 
         let mut out = Vec::with_capacity(self.bytes() + 1024);
@@ -116,7 +117,6 @@ impl SnapshotDecoder {
         self.read_rest()?;
         let tail = Tail::read(&mut Reader::new(&self.rest), "capacity")?;
         self.store.capacity = tail.capacity.min(CAPACITY_MAX as u64);
-        self.store.has_outgrown_fixed_limits = tail.has_outgrown_fixed_limits;
         Ok(*self.store)
     }
 

@@ -29,7 +29,6 @@ struct Transaction<'a> {
     undo: Vec<Undo>,
     trees: Vec<DeletedTree>,
     results: Vec<Pair>,
-    exceeds_fixed_limits: bool,
 }
 
 impl ConsistentStore {
@@ -75,7 +74,6 @@ impl ConsistentStore {
             undo,
             trees: Vec::new(),
             results,
-            exceeds_fixed_limits: false,
         };
         let mut refusals = Vec::new();
         let mut skipped = Skipped::default();
@@ -92,11 +90,9 @@ impl ConsistentStore {
             undo,
             trees,
             results,
-            exceeds_fixed_limits,
             ..
         } = transaction;
         if refusals.is_empty() {
-            self.has_outgrown_fixed_limits |= exceeds_fixed_limits;
             deleted.extend(trees);
             let mut changed = Vec::with_capacity(undo.len());
             for change in undo {
@@ -259,8 +255,7 @@ impl Transaction<'_> {
     fn write(&mut self, pair: Pair) {
         self.results.push(without_value(&pair));
         let key = Arc::clone(&pair.key);
-        self.replace(Arc::clone(&key), Some(pair));
-        self.exceeds_fixed_limits |= self.store.exceeds_fixed_limits(&key);
+        self.replace(key, Some(pair));
     }
 
     fn replace(&mut self, key: Arc<str>, pair: Option<Pair>) {

@@ -126,7 +126,7 @@ impl Remaining<'_> {
             let abilities = entry.abilities;
             let is_candidate = id != own
                 && entry.is_live()
-                && abilities.has(Capabilities::layer(layer))
+                && abilities.shares_layer(layer)
                 && self.has(entry)
                 && !unable.contains(&entry.name);
             // A member that does not respond to requests does not say whether it has a disk.

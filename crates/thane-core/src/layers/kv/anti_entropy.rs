@@ -16,9 +16,9 @@ use super::session::Purpose;
 use super::shared::Scope;
 use super::steps::Step;
 use super::timer;
-use crate::compat::v0_1_1::{Branches, reported_branches};
 use crate::layer::LayerContext;
 use crate::layers::replication::{Judged, PeerState};
+use crate::migrate::v0_1_1::{Branches, reported_branches};
 use crate::util::time::Time;
 
 /// After this many sessions that found differences, the next session also merges the version

@@ -26,9 +26,9 @@ use super::replica::Replica;
 use super::shared::{DIRECTORY_PREFIX, Scope};
 use super::write::{Dot, Kind, Payload, Write};
 use super::{Kv, View};
-use crate::compat::v0_1_1::Branches;
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
+use crate::migrate::v0_1_1::Branches;
 use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 
 /// A command for [`crate::Node::command_layer`]. A restore consists of `Begin`, any number of

@@ -5,7 +5,7 @@
 //! time, the new subtotal survives, and still contains the deleted amount. A deletion therefore
 //! leaves a reset for each part, which readers subtract from that part's later subtotals.
 //!
-//! Resets are ordinary keys that applications do not see, so earlier releases replicate them too.
+//! Resets are ordinary keys that applications do not see, so they replicate like any other.
 //! Only a part's writer knows that the part will never be continued, so only that writer removes
 //! the part's resets.
 
@@ -20,8 +20,8 @@ use super::key_table::{Key, hash_of};
 use super::messages::Change;
 use super::replica::{PlantedBug, Replica};
 use super::write::{Dot, Payload, Write};
-use crate::compat::v0_1_1::{FOLD_PREFIX, keeps_writers};
 use crate::layer::LayerContext;
+use crate::migrate::v0_1_1::FOLD_PREFIX;
 use crate::util::digest::mix;
 use crate::util::packed_table::PackedTable;
 
@@ -32,7 +32,7 @@ pub(super) const AFTER_RESETS: &str = ".thane/resets0";
 const RESET_KEY_BYTES: usize = RESETS_PREFIX.len() + 4 * 17;
 
 /// The subtotals of a part have the same timestamp, except for this many low bits. The rest
-/// identifies the part, even if an earlier release forwards it. The low bits vary, so that
+/// identifies the part. The low bits vary, so that
 /// fingerprints can detect a writer that was rolled back.
 const VARYING_BITS: u32 = 10;
 
@@ -241,10 +241,7 @@ impl Replica {
         contents: &mut Contents,
         key: &str,
     ) {
-        let Some(counter) = contents
-            .find(key)
-            .filter(|it| !it.is_mixed() && keeps_writers(cx))
-        else {
+        let Some(counter) = contents.find(key).filter(|it| !it.is_mixed()) else {
             return;
         };
         let before = contents.total(counter);

@@ -18,11 +18,10 @@ use super::replica::Replica;
 use super::shared::{DIRECTORY_PREFIX, Parameters, Scope};
 use super::write::{Dot, Kind, Payload, Write};
 use crate::Error;
-use crate::compat::v0_1_1::{DAY, keeps_writers};
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
 use crate::layers::replication::Verdict;
-use crate::membership::capabilities::Capabilities;
+use crate::migrate::v0_1_1::DAY;
 use crate::util::digest::mix;
 use crate::util::time::{Time, milliseconds};
 
@@ -111,7 +110,7 @@ impl Replica {
                 return Ok(KvAnswer::Differs { edit: at });
             }
         }
-        self.check(cx, contents, &edits)?;
+        self.check(contents, &edits)?;
         self.check_overflow(contents, &edits)?;
         let mut sums = Vec::new();
         let mut has_changed = false;
@@ -218,12 +217,7 @@ impl Replica {
     }
 
     /// Checks that the edits can be applied in sequence.
-    pub(super) fn check(
-        &self,
-        cx: &LayerContext<'_>,
-        contents: &Contents,
-        edits: &[Edit],
-    ) -> Result<(), Error> {
+    pub(super) fn check(&self, contents: &Contents, edits: &[Edit]) -> Result<(), Error> {
         let Parameters {
             name: store,
             keys_max,
@@ -248,7 +242,8 @@ impl Replica {
                     .iter()
                     .max_by_key(|it| it.age())
                     .and_then(|it| it.payload.kind());
-                (kind, limited_parts(cx, key))
+                // Packed parts of a counter do not count toward its limit.
+                (kind, key.loose().len())
             });
             let needed = match action {
                 Action::Put(_) | Action::Delete => None,
@@ -373,7 +368,7 @@ impl Replica {
             // regardless of its own clock.
             let until = lasts.map_or(0, |lasts| (time / 1000).saturating_add(milliseconds(lasts)));
             let mut write = Write::new(self.next_dot(cx), time, until, payload);
-            if write.is_subtotal() && keeps_writers(cx) {
+            if write.is_subtotal() {
                 self.identify_part(&mut write, self.own_part(present));
             }
             write
@@ -408,20 +403,6 @@ impl Replica {
             writer: author.writer,
             number: author.last,
         }
-    }
-}
-
-/// The number of a key's writes that count toward its limit. Earlier releases compare all of them
-/// in one message.
-fn limited_parts(cx: &LayerContext<'_>, key: Key<'_>) -> usize {
-    let is_upgraded = key.len() >= COUNTER_PARTS_MAX
-        && cx
-            .entries()
-            .all(|entry| entry.abilities.has(Capabilities::KEEPS_WRITERS));
-    if is_upgraded {
-        key.loose().len()
-    } else {
-        key.len()
     }
 }
 

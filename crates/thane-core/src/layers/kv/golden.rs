@@ -9,7 +9,7 @@ use super::lineage::{Ancestor, Lineage};
 use super::messages::{Change, ChangeId, Digests, Message, Part, SHORT_HASH_MASK, WriteRef};
 use super::version_vector::PARTS;
 use super::write::{Dot, Payload, Write};
-use crate::compat::v0_1_1::{Branch, Period, Stamp};
+use crate::migrate::v0_1_1::{Branch, Period, Stamp};
 use crate::util::drawn::{Drawn, hash_of};
 
 impl Drawn {

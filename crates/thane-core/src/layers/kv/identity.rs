@@ -29,7 +29,6 @@ use super::lineage::ancestors;
 use super::messages::{Change, Part};
 use super::replica::{PlantedBug, Replica};
 use super::write::{Dot, Write};
-use crate::compat::v0_1_1::keeps_writers;
 use crate::layer::LayerContext;
 use crate::util::digest::mix;
 use crate::util::time::Time;
@@ -563,7 +562,7 @@ impl Replica {
         }
         self.identity.author.wrote(&replaced, &change);
         let is_count = change.write.as_ref().is_some_and(Write::is_subtotal);
-        if is_count || change.key.starts_with(RESETS_PREFIX) || !keeps_writers(cx) {
+        if is_count || change.key.starts_with(RESETS_PREFIX) {
             return self.apply(cx, contents, &change, None);
         }
         if let Some(write) = change

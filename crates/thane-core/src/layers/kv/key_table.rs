@@ -16,7 +16,7 @@ use super::limits::KEY_BYTES_MAX;
 use super::lineage::Lineage;
 use super::packed_counter::{PackedCounter, Subtotal};
 use super::write::{Dot, Payload, Write};
-use crate::compat::v0_1_1::{Period, Stamp};
+use crate::migrate::v0_1_1::{Period, Stamp};
 use crate::util::arena::{Arena, RECORD_BYTES_MAX, RecordId};
 use crate::util::digest::mix;
 use crate::util::interner::Interner;

@@ -14,8 +14,8 @@ use super::packed_counter::Subtotal;
 use super::slices::{RangeHash, Slice, Writers};
 use super::version_vector::{self, Gapless};
 use super::write::{Dot, Write};
-use crate::compat::v0_1_1::{Branches, Period, Stamp};
 use crate::layers::replication::{self, Behind, MessagePart};
+use crate::migrate::v0_1_1::{Branches, Period, Stamp};
 use crate::util::interval_set::IntervalSet;
 use crate::util::packed_table::{FANOUT, PackedRows};
 
@@ -93,7 +93,7 @@ pub(crate) enum Part {
     /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from
     /// other members.
     Behind { has_own_data: bool },
-    /// The sender's [horizons](crate::compat::v0_1_1). Only Thane 0.1.1 reads `now`.
+    /// The sender's [horizons](crate::migrate::v0_1_1). Only Thane 0.1.1 reads `now`.
     Timeline { now: Stamp, branches: Branches },
     /// The stamps and periods of the writes in the preceding part. Decoding moves them into those
     /// writes.

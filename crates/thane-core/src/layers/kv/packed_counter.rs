@@ -10,7 +10,7 @@ use super::counters::Reset;
 use super::key_table::{Key, KeyId, hash_of};
 use super::lineage::Lineage;
 use super::write::{Dot, Payload, TIME_MAX, Write};
-use crate::compat::v0_1_1::{DAY, FOLD_PREFIX};
+use crate::migrate::v0_1_1::{DAY, FOLD_PREFIX};
 use crate::util::interval_set::NUMBER_MAX;
 use crate::util::packed_table::{PackedRows, PackedTable, Row};
 use crate::util::varint;

@@ -22,10 +22,10 @@ use super::timer;
 use super::version_vector::VersionVector;
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
-use crate::compat::v0_1_1::{Base, Horizons, Legacy, Period, Stamp};
 use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
 use crate::layers::replication::{Journal, Notices, VERSION_ROW};
+use crate::migrate::v0_1_1::{Base, Horizons, Legacy, Period, Stamp};
 use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 use crate::util::packed_table::{PackedRows, PackedTable, Row};
 use crate::util::time::Time;
@@ -53,7 +53,7 @@ const NOTICES: Notices = Notices {
 
 /// The first byte of each row's key. Rows are restored in this order, after the version.
 mod row {
-    /// The [horizons](crate::compat::v0_1_1).
+    /// The [horizons](crate::migrate::v0_1_1).
     pub(super) const BRANCHES: u8 = b'b';
     /// One range in the overflow of the version vector.
     pub(super) const OVERFLOW: u8 = b'o';

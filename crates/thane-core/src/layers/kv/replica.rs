@@ -21,12 +21,12 @@ use super::timer;
 use super::version_vector::VersionVector;
 use super::write::{Dot, TIME_MAX, Write};
 use crate::api::notice::Level;
-use crate::compat::v0_1_1::{Legacy, RETENTION};
 use crate::layer::{Heard, LayerContext};
 use crate::layers::replication::{
     Comparisons, Encoded, HOT_MAX, Judge, MessagePart, REQUEST_TIMEOUT, Rumor, Rumors,
 };
 use crate::layers::stop::{PushOffer, Turn};
+use crate::migrate::v0_1_1::{Legacy, RETENTION};
 use crate::util::interval_set::{GAPS_MAX, IntervalSet};
 use crate::util::time::{Time, milliseconds};
 
@@ -583,7 +583,6 @@ impl Replica {
                     bytes: part.to_bytes(),
                     is_whole: matches!(part, Part::Change { .. }),
                     known_by: &[],
-                    is_fed: false,
                 }
             });
         cx.counters().kv_changes_sent += copies;

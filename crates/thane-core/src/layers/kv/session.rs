@@ -36,10 +36,9 @@ use super::steps::{
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
-use crate::compat::v0_1_1::keeps_writers;
-use crate::compat::v0_1_1::{Branches, reported_branches};
 use crate::layer::{LayerContext, Talk};
 use crate::layers::replication::{Incoming, Mark, PeerState, respond};
+use crate::migrate::v0_1_1::{Branches, reported_branches};
 use crate::util::interval_set::{GAPS_MAX, IntervalSet};
 use crate::util::time::Time;
 
@@ -143,7 +142,7 @@ impl Replica {
             ..Session::default()
         };
         let mut first = Message::of(cx, &Part::VersionVectorHashes(self.seen.short_sums()));
-        session.write_next(cx, contents, &mut first);
+        session.write_next(contents, &mut first);
         if self.comparisons.sessions.len() < FETCHES_MAX
             && cx.answer(stream, &first.into_bytes()).is_ok()
         {
@@ -234,7 +233,7 @@ impl Replica {
         mut session: Session,
     ) {
         session.covers = Some(self.custody().mark());
-        session.write_next(cx, contents, &mut first);
+        session.write_next(contents, &mut first);
         self.report_state(&mut first);
         let with = Arc::clone(&session.with);
         self.comparisons
@@ -408,7 +407,7 @@ impl Replica {
                         }
                         session.to_remove.insert(it);
                         if self.has_bug(PlantedBug::RemoveFirst) {
-                            self.accept_deletion(cx, contents, it);
+                            self.accept_deletion(contents, it);
                         }
                     }
                 }
@@ -437,7 +436,7 @@ impl Replica {
         session.pending.extend(wanted.into_iter().map(Step::Want));
         session.withhold_deletions(contents, earlier_steps);
         for it in session.release_deletions() {
-            self.accept_deletion(cx, contents, it);
+            self.accept_deletion(contents, it);
         }
         if session.pending.is_empty()
             && session.bulk_after.is_none()
@@ -553,11 +552,7 @@ impl Replica {
         let mut steps = VecDeque::new();
         let mut offers_bulk = false;
         let mut has_copied = false;
-        let slicing = if keeps_writers(cx) {
-            Slicing::of(&parts)
-        } else {
-            Slicing::Unsupported
-        };
+        let slicing = Slicing::of(&parts);
         if slicing == Slicing::Supported {
             message.push(&Part::Slices);
         }
@@ -628,7 +623,7 @@ impl Replica {
                 }
                 Part::Dead(refs) => {
                     for write in refs {
-                        self.accept_deletion(cx, contents, write);
+                        self.accept_deletion(contents, write);
                     }
                 }
                 other => self.plan_steps(contents, &other, slicing, &mut steps),
@@ -845,22 +840,14 @@ impl Replica {
     }
 
     /// Handles another replica's report that a write was deleted.
-    fn accept_deletion(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        contents: &mut Contents,
-        it: WriteRef,
-    ) {
+    fn accept_deletion(&mut self, contents: &mut Contents, it: WriteRef) {
         if self.identity.is_reused(it.dot) || !self.identity.accepts_deletion_of(it.dot) {
             return;
         }
         contents.watches.is_first_copy = !self.anti_entropy.is_complete;
         // If the write is not present, its dot may belong to a different write.
-        let found = find(contents, it)
-            .and_then(|key| Some((Arc::<str>::from(key.name), key.write(it.dot)?)));
-        if let Some((key, write)) = found
-            && self.preserve_if_ambiguous(cx, contents, &key, &write)
-        {
+        let found = find(contents, it).filter(|key| key.write(it.dot).is_some());
+        if let Some(key) = found.map(|key| Arc::<str>::from(key.name)) {
             self.discard(contents, &key, it.dot);
             if let Some(import) = self.imports.of(&key) {
                 import.removed.push(it.dot);
@@ -983,10 +970,8 @@ impl Session {
         self.purpose == Purpose::Fetch && *self.with == *peer
     }
 
-    fn write_next(&mut self, cx: &LayerContext<'_>, contents: &Contents, message: &mut Message) {
-        if keeps_writers(cx) {
-            message.push(&Part::Slices);
-        }
+    fn write_next(&mut self, contents: &Contents, message: &mut Message) {
+        message.push(&Part::Slices);
         if !self.fetched.is_complete() {
             return self.fetched.request(message);
         }
@@ -1010,7 +995,7 @@ impl Session {
 
     fn next_message(&mut self, cx: &LayerContext<'_>, contents: &Contents) -> Vec<u8> {
         let mut message = Message::new(cx);
-        self.write_next(cx, contents, &mut message);
+        self.write_next(contents, &mut message);
         message.into_bytes()
     }
 }

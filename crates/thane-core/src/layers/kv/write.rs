@@ -9,7 +9,7 @@ use thane_wire::wire::{Reader, Wire, Writer, wire};
 
 use super::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use super::lineage::Lineage;
-use crate::compat::v0_1_1::{Period, Stamp};
+use crate::migrate::v0_1_1::{Period, Stamp};
 use crate::util::digest::mix;
 use crate::util::interval_set::NUMBER_MAX;
 

@@ -43,9 +43,6 @@ pub enum OperatorCommand {
     },
     /// Reports that the work for a [`Notification::Reconcile`] is over, whatever its result.
     Reconciled,
-    /// Reports that a session with another cell has [met an earlier
-    /// release](super::Session::is_peer_older).
-    MetOlderPeer,
 }
 
 /// The result of a command.
@@ -120,8 +117,7 @@ wire! {
         3 Keep,
         4 Merge { records: Most<PAGE_RECORDS_MAX> },
         5 Serve { request },
-        6 Reconciled,
-        7 MetOlderPeer
+        6 Reconciled
     }
     enum OperatorAnswer { 1 Done, 2 Merged { tally, number }, 3 Response(response) }
     struct Tally { new, outdated, untrusted, forged, full }
@@ -185,7 +181,6 @@ impl Command for OperatorCommand {
                         });
                 }
                 Self::Reconciled => replica.reconciled(),
-                Self::MetOlderPeer => replica.met_older_peer(cx),
             }
             Ok(OperatorAnswer::Done)
         })

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::limits::{GRANT_BYTES_MAX, GRANTS_MAX, PEER_FACTOR};
-use super::messages::Forgetting;
 use crate::trust::checkpoint::{Checkpoint, is_live};
 use crate::trust::directory;
 use crate::trust::record::{Fingerprint, Record, kind};
@@ -125,10 +124,6 @@ pub(super) struct Contents {
     sums: Vec<u128>,
     /// The stored records that are checkpoints.
     checkpoints: Vec<Checkpoint>,
-    /// The records as an earlier release holds them, without applying checkpoints. None of them
-    /// take effect. Without this copy, such a peer would deliver every forgotten record again in
-    /// each comparison.
-    pub(super) history: Option<Box<Contents>>,
     /// The records that were dropped during the current input, each with the horizon of its
     /// checkpoint.
     pub(super) dropped: Vec<(Record, u64)>,
@@ -151,7 +146,6 @@ impl Default for Contents {
             shared: BTreeMap::new(),
             sums: vec![0; BUCKETS],
             checkpoints: Vec::new(),
-            history: None,
             dropped: Vec::new(),
             generation: 0,
             identity_generation: 0,
@@ -169,35 +163,6 @@ impl Contents {
 
     pub(super) fn checkpoints(&self) -> &[Checkpoint] {
         &self.checkpoints
-    }
-
-    /// Returns what a replica must understand in order to forget the same records.
-    pub(super) fn forgetting(&self) -> Forgetting {
-        let needed = self.checkpoints.iter().map(|checkpoint| {
-            if checkpoint.is_about_expiry() {
-                Forgetting::ByExpiry
-            } else {
-                Forgetting::ByList
-            }
-        });
-        needed.max().unwrap_or_default()
-    }
-
-    /// Returns the records to compare with an earlier release.
-    pub(super) fn with_history(&self) -> &Self {
-        self.history.as_deref().unwrap_or(self)
-    }
-
-    /// Starts a history, unless there is one or it would be identical. Returns whether it did.
-    pub(super) fn begin_history(&mut self) -> bool {
-        let begins = self.history.is_none() && !self.checkpoints.is_empty();
-        if begins {
-            self.history = Some(Box::new(Self {
-                checkpoints: Vec::new(),
-                ..self.clone()
-            }));
-        }
-        begins
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -243,15 +208,6 @@ impl Contents {
             .to_be_bytes()
     }
 
-    /// Returns whether a peer with this digest has the same records, with or without the history.
-    pub(super) fn has_digest(&self, digest: &Fingerprint) -> bool {
-        self.digest() == *digest
-            || self
-                .history
-                .as_ref()
-                .is_some_and(|history| history.digest() == *digest)
-    }
-
     /// Replaces the trusted keys. Returns whether they have changed.
     pub(super) fn trust(&mut self, keys: BTreeSet<PublicKey>) -> bool {
         if keys == self.keys {
@@ -267,7 +223,6 @@ impl Contents {
         }
         self.generation += 1;
         self.identity_generation = self.generation;
-        self.history = None;
         for checkpoint in self.checkpoints.clone() {
             self.apply(&checkpoint);
         }
@@ -276,11 +231,6 @@ impl Contents {
 
     /// Stores a record, if it is authentic and replaces whatever its slot holds.
     pub(super) fn merge(&mut self, record: &Record, source: Source) -> Merged {
-        if let Some(history) = &mut self.history
-            && history.judge(record, source) == Merged::New
-        {
-            history.store(record.clone());
-        }
         let merged = self.judge(record, source);
         match merged {
             Merged::New => {

@@ -27,60 +27,45 @@ pub(super) enum Message {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) member: Arc<str>,
-    /// The digest that an earlier release compares, which includes the replica's history.
     pub(super) digest: Fingerprint,
     /// Present while the replica is not current: whether it may have records that no other replica
     /// has.
     pub(super) behind: Option<bool>,
-    /// The digest without the history, if the replica has a history.
+    /// Replaces `digest`. Only 0.1.4 sends it, after it has met a member of 0.1.1.
     pub(super) current: Option<Fingerprint>,
 }
 
-/// The kinds of checkpoints that a replica applies. Each includes those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) enum Forgetting {
-    #[default]
-    Never,
-    ByList,
-    ByExpiry,
-}
+/// Says that the sender applies both kinds of checkpoints. Otherwise 0.1.4 would send it the records
+/// that these have forgotten.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Forgets;
 
-/// One `true` for each step up, so that an earlier release reads as many as it knows.
-impl Wire for Forgetting {
+impl Wire for Forgets {
     fn write(&self, w: &mut Writer<'_>) {
-        for _ in 0..*self as u8 {
-            w.bool(true);
-        }
+        w.bool(true).bool(true);
     }
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
-        Ok(
-            match [
-                Last::<Plain>::read(r, field)?,
-                Last::<Plain>::read(r, field)?,
-            ] {
-                [true, true] => Self::ByExpiry,
-                [true, false] => Self::ByList,
-                [false, _] => Self::Never,
-            },
-        )
+        let _kinds: [bool; 2] = [
+            Last::<Plain>::read(r, field)?,
+            Last::<Plain>::read(r, field)?,
+        ];
+        Ok(Self)
     }
 }
 
 /// A request in a [`Session`](super::Session). The responder keeps no state between requests.
-///
-/// `forgets` shows which of the two sides' checkpoints the sender applies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Request {
     Digest {
         digest: Fingerprint,
-        forgets: Forgetting,
+        forgets: Forgets,
     },
     /// The sums of the buckets from `first` to the last.
     Sums {
         first: u8,
         sums: Vec<Fingerprint>,
-        forgets: Forgetting,
+        forgets: Forgets,
     },
     /// Delivers records, and asks for others.
     Trade {
@@ -94,7 +79,7 @@ pub(super) enum Response {
     Digest {
         is_same: bool,
         is_current: bool,
-        forgets: Forgetting,
+        forgets: Forgets,
     },
     /// All of the responder's fingerprints in the buckets that differ, up to and including the
     /// bucket `last`.
@@ -117,12 +102,12 @@ wire! {
     enum Message { 1 Record(record), 2 Compare(summary), 3 Summary(summary) }
     struct Summary { member, digest, behind, current: Last }
     enum Request {
-        1 Digest { digest, forgets: Last },
-        2 Sums { first: Byte, sums: Most<BUCKETS>, forgets: Last },
+        1 Digest { digest, forgets },
+        2 Sums { first: Byte, sums: Most<BUCKETS>, forgets },
         3 Trade { records: Most<PAGE_RECORDS_MAX>, wanted: Most<PAGE_RECORDS_MAX> }
     }
     enum Response {
-        1 Digest { is_same, is_current, forgets: Last },
+        1 Digest { is_same, is_current, forgets },
         2 Offer { last: Byte, buckets, fingerprints: Most<OFFERED_MAX> },
         3 Traded { handled, records: Most<PAGE_RECORDS_MAX>, rejected }
     }

@@ -10,7 +10,7 @@ use thane_wire::{CollectExt, DecodeError, Error, wire};
 use super::command::{Notification, Tally};
 use super::contents::{Merged, Rejection, Source};
 use super::forgotten::Forgotten;
-use super::messages::{Message, Request, Response, Summary};
+use super::messages::{Forgets, Message, Request, Response, Summary};
 use super::persistence::Persistence;
 use super::session::{self, Session, Step};
 use super::view::View;
@@ -49,9 +49,6 @@ const RECONCILERS: usize = 2;
 const EXEMPT_PERIODS: usize = 60;
 /// How often a member of a cell checks whether it has loaded, and can begin to reconcile.
 const LOADED_CHECK: Duration = Duration::from_millis(100);
-/// How long a replica keeps the history of an earlier release. If that peer is still there, the
-/// replica copies it again.
-const HISTORY_TIME: Duration = Duration::from_hours(24);
 /// The checkpoints of all parts that arrive within this time share one log line.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
@@ -65,7 +62,6 @@ mod timer {
     pub(super) const SESSION: u64 = OWN + 2;
     pub(super) const GREET: u64 = OWN + 3;
     pub(super) const RECONCILE: u64 = OWN + 4;
-    pub(super) const HISTORY: u64 = OWN + 5;
     pub(super) const REPORT: u64 = OWN + 6;
 }
 
@@ -169,19 +165,6 @@ impl Replica {
             }
         }
         _ = cx.set_timer(timer::REPORT, REPORT_DELAY);
-    }
-
-    /// Starts to keep the records that this peer has not forgotten, so that the two digests can
-    /// match.
-    pub(super) fn met_older_peer(&mut self, cx: &mut LayerContext<'_>) {
-        if self.view.write().begin_history() {
-            _ = cx.set_timer(timer::HISTORY, HISTORY_TIME);
-            cx.notice(Level::Warn, "operator_older_peer", || {
-                "another member runs a release that ignores checkpoints, so its operator records \
-                 keep growing; upgrade it"
-                    .to_owned()
-            });
-        }
     }
 
     pub(super) fn trust(&mut self, cx: &mut LayerContext<'_>, keys: Vec<PublicKey>) {
@@ -303,7 +286,6 @@ impl Replica {
                 self.send_summary(cx, newcomer.as_slice(), Message::Compare);
             }
             timer::RECONCILE => self.take_turn_with_fleet(cx),
-            timer::HISTORY => self.view.write().history = None,
             timer::REPORT => mem::take(&mut self.unreported).report(cx),
             _ => {}
         }
@@ -337,7 +319,7 @@ impl Replica {
                 }
             }
             Ok(Message::Compare(summary) | Message::Summary(summary))
-                if cx.is_impersonation(&summary.member) => {}
+                if cx.refuses_sender(&summary.member) => {}
             Ok(Message::Compare(summary)) => {
                 self.send_summary(cx, std::slice::from_ref(&summary.member), Message::Summary);
                 self.on_compare(cx, &summary);
@@ -359,7 +341,7 @@ impl Replica {
         };
         match wire::decode(&Bytes::copy_from_slice(heard)) {
             Ok(Message::Compare(summary) | Message::Summary(summary))
-                if cx.is_impersonation(&summary.member) => {}
+                if cx.refuses_sender(&summary.member) => {}
             Ok(Message::Compare(summary)) => {
                 self.on_compare(cx, &summary);
                 return Some(wire::encode(&Message::Summary(self.summary(cx))));
@@ -373,13 +355,11 @@ impl Replica {
 
     fn summary(&self, cx: &LayerContext<'_>) -> Summary {
         let behind = self.judge.report().map(|behind| behind.has_own_data);
-        let contents = self.view.read();
-        let current = contents.history.is_some().then(|| contents.digest());
         Summary {
             member: cx.own_name(),
-            digest: contents.with_history().digest(),
+            digest: self.view.read().digest(),
             behind,
-            current,
+            current: None,
         }
     }
 
@@ -400,10 +380,7 @@ impl Replica {
     fn matches(&mut self, summary: &Summary) -> bool {
         let report = summary.behind.map(|has_own_data| Behind { has_own_data });
         let state = self.judge.peer_state(&summary.member, report);
-        let is_same = self
-            .view
-            .read()
-            .has_digest(&summary.current.unwrap_or(summary.digest));
+        let is_same = self.view.read().digest() == summary.current.unwrap_or(summary.digest);
         if is_same {
             self.judge.compared(&summary.member, state);
             self.custody.confirm(&summary.member, self.custody.mark());
@@ -587,9 +564,6 @@ impl Replica {
         } else if !continues {
             self.schedule.extend(cx);
         }
-        if session.is_peer_older() {
-            self.met_older_peer(cx);
-        }
         if self.receive(cx, &records).new > 0 {
             self.judge.copy_began();
         }
@@ -606,25 +580,12 @@ impl Replica {
         request: &Bytes,
     ) -> Result<Vec<u8>, DecodeError> {
         let response = match wire::decode(request)? {
-            Request::Digest { digest, forgets } => {
-                let contents = self.view.read();
-                Response::Digest {
-                    is_same: contents.has_digest(&digest),
-                    is_current: self.published.1 == Verdict::Current,
-                    forgets: forgets.max(contents.forgetting()),
-                }
-            }
-            Request::Sums {
-                first,
-                sums,
-                forgets,
-            } if forgets >= self.view.read().forgetting() => {
-                session::offer(&self.view.read(), first, &sums)
-            }
-            Request::Sums { first, sums, .. } => {
-                self.met_older_peer(cx);
-                session::offer(self.view.read().with_history(), first, &sums)
-            }
+            Request::Digest { digest, .. } => Response::Digest {
+                is_same: self.view.read().digest() == digest,
+                is_current: self.published.1 == Verdict::Current,
+                forgets: Forgets,
+            },
+            Request::Sums { first, sums, .. } => session::offer(&self.view.read(), first, &sums),
             Request::Trade { records, wanted } => {
                 let rejected = self.receive(cx, &records).rejected();
                 session::trade(&self.view.read(), &wanted, rejected)

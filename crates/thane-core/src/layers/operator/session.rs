@@ -10,7 +10,7 @@ use thane_wire::{CollectExt, DecodeError, wire};
 
 use super::contents::Contents;
 use super::limits::PAGE_RECORDS_MAX;
-use super::messages::{Forgetting, Request, Response};
+use super::messages::{Forgets, Request, Response};
 use super::view::View;
 use crate::trust::record::{Fingerprint, Record, page_len};
 
@@ -29,10 +29,6 @@ pub struct Session {
     wanted: Vec<Fingerprint>,
     to_deliver: Vec<Record>,
     is_peer_current: bool,
-    /// The checkpoints that the other replica must apply, and after its first response those that
-    /// it does apply.
-    forgets: Forgetting,
-    is_peer_older: bool,
     has_gaps: bool,
     has_rejections: bool,
     has_traded: bool,
@@ -60,22 +56,23 @@ impl Session {
     pub fn begin(view: &View) -> (Self, Bytes) {
         let contents = view.read();
         let digest = contents.digest();
-        let forgets = contents.forgetting();
         let session = Self {
             awaiting: Awaiting::Digest,
             next_bucket: Some(0),
             wanted: Vec::new(),
             to_deliver: Vec::new(),
             is_peer_current: false,
-            forgets,
-            is_peer_older: false,
             has_gaps: false,
             has_rejections: false,
             has_traded: false,
         };
         (
             session,
-            wire::encode(&Request::Digest { digest, forgets }).into(),
+            wire::encode(&Request::Digest {
+                digest,
+                forgets: Forgets,
+            })
+            .into(),
         )
     }
 
@@ -115,11 +112,9 @@ impl Session {
                 Response::Digest {
                     is_same,
                     is_current,
-                    forgets,
+                    ..
                 },
             ) => {
-                self.is_peer_older = forgets < self.forgets;
-                self.forgets = forgets;
                 self.is_peer_current = is_current;
                 self.next_bucket = (!is_same).then_some(0);
             }
@@ -133,7 +128,7 @@ impl Session {
             ) if last >= first => {
                 self.next_bucket = last.checked_add(1);
                 self.compare(
-                    self.side(&contents),
+                    &contents,
                     buckets.into_iter().collect_set(),
                     fingerprints.into_iter().collect_set(),
                 );
@@ -154,7 +149,7 @@ impl Session {
             _ => return Err(MISMATCH),
         }
         let request = self
-            .next_request(self.side(&contents))
+            .next_request(&contents)
             .map(|request| wire::encode(&request).into());
         Ok(Step {
             records: received,
@@ -181,21 +176,6 @@ impl Session {
     /// Returns whether the other replica was current when the session began.
     pub fn is_peer_current(&self) -> bool {
         self.is_peer_current
-    }
-
-    /// Returns whether the other replica runs a release that ignores this replica's checkpoints.
-    /// The caller must then send [`MetOlderPeer`](super::command::OperatorCommand::MetOlderPeer)
-    /// before it merges records.
-    pub fn is_peer_older(&self) -> bool {
-        self.is_peer_older
-    }
-
-    fn side<'a>(&self, contents: &'a Contents) -> &'a Contents {
-        if self.is_peer_older() {
-            contents.with_history()
-        } else {
-            contents
-        }
     }
 
     fn compare(
@@ -227,7 +207,7 @@ impl Session {
             return Some(Request::Sums {
                 first,
                 sums,
-                forgets: self.forgets,
+                forgets: Forgets,
             });
         }
         let wanted: Vec<_> = self.wanted.iter().take(PAGE_RECORDS_MAX).copied().collect();
@@ -271,11 +251,7 @@ pub(super) fn offer(contents: &Contents, first: u8, sums: &[Fingerprint]) -> Res
 pub(super) fn trade(contents: &Contents, wanted: &[Fingerprint], rejected: u32) -> Response {
     let found: Vec<_> = wanted
         .iter()
-        .map(|fingerprint| {
-            contents
-                .shared(fingerprint)
-                .or_else(|| contents.with_history().shared(fingerprint))
-        })
+        .map(|fingerprint| contents.shared(fingerprint))
         .collect();
     let fitting = page_len(found.iter().flatten().copied());
     let mut positions = found

@@ -6,7 +6,7 @@ use thane_wire::wire;
 
 use super::contents::{Contents, Merged, Rejection};
 use super::limits::{GRANT_BYTES_MAX, PAGE_RECORDS_MAX, RECORD_BYTES_MAX};
-use super::messages::{Forgetting, Message, Request, Response, Summary};
+use super::messages::{Forgets, Message, Request, Response, Summary};
 use super::*;
 
 impl Contents {

@@ -130,7 +130,6 @@ impl Published {
 /// The state of the other replica in a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PeerState {
-    /// Earlier releases do not report their state, and count as current.
     Current,
     Behind,
 }
@@ -180,6 +179,7 @@ impl Quorum {
     }
 
     fn among(voters: &[String], cx: &LayerContext<'_>, is_lost: impl Fn(&str) -> bool) -> Self {
+        let is_lost = |name: &str| is_lost(name) || cx.cx.is_outdated(name);
         let table = &cx.cx.table;
         let entries = || {
             voters
@@ -403,7 +403,8 @@ impl Judge {
         match event {
             // One state exchange can add thousands of members.
             Event::Joined(_) | Event::Updated(_)
-                if self.is_settled() || self.decided_in == Some(cx.cx.inputs) =>
+                if self.is_settled() && cx.outdated_peers() == 0
+                    || self.decided_in == Some(cx.cx.inputs) =>
             {
                 return;
             }
@@ -421,7 +422,7 @@ impl Judge {
         let before = self.verdict;
         self.note_absence(cx, reach);
         let has_caught_up = mem::take(&mut self.has_matched)
-            || self.has_exhausted_peers(cx, judged, reach) && !self.awaits_voters(cx);
+            || self.has_exhausted_peers(cx, judged, reach) && !self.awaits_others(cx, reach);
         if self.verdict == Verdict::Loading && cx.slow_streams().next().is_some() {
             // On a slow line, even the first message of a copy can take minutes.
             self.waiting_since = None;
@@ -495,8 +496,9 @@ impl Judge {
         }
     }
 
-    /// Whether this replica has never caught up, and knows of voters, none of which is alive.
-    fn awaits_voters(&self, cx: &mut LayerContext<'_>) -> bool {
+    /// Whether this replica has never caught up, and knows that the data is elsewhere: with a
+    /// majority that it cannot reach, or with voters, none of which it can reach.
+    fn awaits_others(&self, cx: &mut LayerContext<'_>, reach: Reach) -> bool {
         if !is_newcomer(cx) {
             return false;
         }
@@ -504,7 +506,8 @@ impl Judge {
             Some(voters) => voters.clone(),
             None => cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default(),
         };
-        !voters.is_empty() && !voters.iter().any(|name| cx.is_live(name))
+        let is_reached = |name: &String| cx.is_live(name) && !cx.cx.is_outdated(name);
+        reach == Reach::Minority || !voters.is_empty() && !voters.iter().any(is_reached)
     }
 
     fn has_exhausted_peers(&self, cx: &LayerContext<'_>, judged: Judged, reach: Reach) -> bool {
@@ -522,7 +525,7 @@ impl Judge {
     }
 
     fn reach(&self, cx: &mut LayerContext<'_>, judged: Judged) -> Reach {
-        let lost = lost_together(&cx.peer_failures());
+        let lost = lost_together(&cx.peer_failures()) + cx.outdated_peers();
         if cx.peers().next().is_some() {
             let unreached = cx.cx.partition_check.unreached.clone();
             let is_minority = (lost > 0 || !unreached.is_empty())

@@ -103,13 +103,17 @@ impl<Part: MessagePart> Message<Part> {
         Ok((r.str("by")?, Part::read_all(r)?))
     }
 
-    /// Like [`Self::read`], but drops a message that is malformed or names a false sender.
+    /// Like [`Self::read`], but drops a message that is malformed, or whose sender is false or outdated.
     pub(crate) fn receive<'a>(
         cx: &mut LayerContext<'_>,
         message: &'a [u8],
     ) -> Option<(&'a str, Vec<Part>)> {
         let (kind, text) = Part::MALFORMED;
-        cx.check_sender(Self::read(message))
+        let read = Self::read(message);
+        if read.as_ref().is_ok_and(|(by, _)| cx.cx.is_outdated(by)) {
+            return None;
+        }
+        cx.check_sender(read)
             .inspect_err(|_| cx.drop_message(kind, || text.to_owned()))
             .ok()
     }

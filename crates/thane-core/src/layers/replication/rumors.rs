@@ -14,7 +14,6 @@ use super::outbox::Outbox;
 use super::timer;
 use crate::layer::LayerContext;
 use crate::layers::stop::{Progress, Rule, Turn};
-use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
 
 /// Maximum number of rumors that a member spreads concurrently. Beyond that, the oldest are left to
@@ -89,8 +88,6 @@ pub(crate) struct Encoded<'a> {
     pub(crate) is_whole: bool,
     /// Members that already have the rumor.
     pub(crate) known_by: &'a [String],
-    /// Whether members that have feeds get the update in that way instead.
-    pub(crate) is_fed: bool,
 }
 
 impl<Id, Body> Default for Rumors<Id, Body> {
@@ -356,11 +353,6 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         };
         let mut packets = Packets::new(targets, header, cx.room());
         packets.count_max = packets_max.min(ROUND_PACKETS_MAX);
-        let names = packets.to.iter().map(|(name, _)| name);
-        packets.fed = names
-            .filter(|name| cx.is_capable(name, Capabilities::FEEDS))
-            .cloned()
-            .collect();
         let mut chances: Vec<_> = self.hot.iter().map(|_| cx.random_fraction()).collect();
         let mut copies = 0;
         let mut ended = Vec::new();
@@ -417,9 +409,7 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         if cx.wards().is_some_and(|wards| !wards.sponsored.is_empty()) {
             for (_, hot) in self.hot.range(first..) {
                 let part = encode(&hot.rumor, Turn::Send(1), hot.progress.hops);
-                if !part.is_fed {
-                    self.outbox.add(cx, header, &part.bytes);
-                }
+                self.outbox.add(cx, header, &part.bytes);
             }
         }
         self.outbox.flush(cx);
@@ -430,8 +420,6 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
 #[derive(Debug)]
 struct Packets {
     to: Vec<(Arc<str>, Vec<Vec<u8>>)>,
-    /// The targets that have feeds.
-    fed: Vec<Arc<str>>,
     header: Vec<u8>,
     room: usize,
     /// Maximum number of packets to each target.
@@ -446,7 +434,6 @@ impl Packets {
             .collect();
         Self {
             to,
-            fed: Vec::new(),
             header,
             room,
             count_max: ROUND_PACKETS_MAX,
@@ -458,9 +445,7 @@ impl Packets {
     fn add(&mut self, part: &Encoded<'_>, most: u32) -> Option<u32> {
         let count = self.to.len().min(most as usize);
         for (target, packets) in &mut self.to[..count] {
-            if part.known_by.iter().any(|member| **member == **target)
-                || part.is_fed && self.fed.contains(target)
-            {
+            if part.known_by.iter().any(|member| **member == **target) {
                 continue;
             }
             if packets

@@ -65,8 +65,7 @@ pub(crate) enum Part {
     /// A record.
     Record { owner: Arc<str>, change: Change },
     // ---- in comparisons of any kind ----
-    /// The sender is loading or stale, so a matching digest proves nothing. Earlier releases
-    /// neither send nor read this.
+    /// The sender is loading or stale, so a matching digest proves nothing.
     Behind { has_own_data: bool },
 }
 

@@ -281,7 +281,6 @@ impl Replica {
                     bytes: part.to_bytes(),
                     is_whole: matches!(part, Part::Update { .. }),
                     known_by: &[],
-                    is_fed: false,
                 }
             });
         cx.counters().services_changes_sent += copies;

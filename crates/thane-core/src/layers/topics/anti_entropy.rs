@@ -11,21 +11,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thane_wire::CollectExt;
 
-use super::authority::is_group_name;
 use super::batch::MessageBatch;
 use super::endorsements::Endorsement;
 use super::feeds::FlowId;
-use super::forgetting::Compared;
 use super::keys::{Claim, ClaimResult, Signed, Trust};
-use super::limits::{
-    KEYS_MAX, MEMBERS_MAX, SENDERS_MAX, TURN_BYTES_MAX, TURN_CLAIMS_MAX, TURN_ENDORSEMENTS_MAX,
-};
+use super::limits::{TURN_BYTES_MAX, TURN_CLAIMS_MAX, TURN_ENDORSEMENTS_MAX};
 use super::log::{KnownMessages, Slice, Stamps};
 use super::messages::{DO_NOT_FORWARD, Digests, Lists, MessageRange, Part, SyncMessage};
 use super::{Topic, Topics, send_parts};
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
-use crate::compat::v0_1_1::keeps_writers;
 use crate::layer::LayerContext;
 
 /// Maximum number of publishers that are sent a request for missing messages in one pass.
@@ -46,8 +41,8 @@ pub(super) fn fetch(
 }
 
 impl SyncMessage {
-    fn lists(&mut self, cx: &LayerContext<'_>) -> Option<&mut Lists> {
-        keeps_writers(cx).then(|| self.trailer.lists.get_or_insert_default())
+    fn lists(&mut self) -> &mut Lists {
+        self.trailer.lists.get_or_insert_default()
     }
 
     /// Adds a topic's list of publishers, unless the lists already fill the message.
@@ -58,17 +53,13 @@ impl SyncMessage {
         }
         let slice = topic.log.choose_slice(|| cx.random());
         let known = topic.log.known(slice);
-        if let Some(lists) = self.lists(cx) {
-            lists.topics.push((slice, topic.log.stamps(&known)));
-        }
+        self.lists().topics.push((slice, topic.log.stamps(&known)));
         self.known.push((id, known));
     }
 
-    fn add_known_claims(&mut self, cx: &LayerContext<'_>, digests: Vec<u64>, is_second: bool) {
+    fn add_known_claims(&mut self, digests: Vec<u64>, is_second: bool) {
         self.known_claims = Some(digests);
-        if let Some(lists) = self.lists(cx) {
-            lists.is_second_claims = is_second;
-        }
+        self.lists().is_second_claims = is_second;
     }
 }
 
@@ -121,31 +112,15 @@ impl Topics {
     }
 
     pub(super) fn digests(&self, cx: &LayerContext<'_>) -> Digests {
-        let compared = self.compared_state(cx);
         let topics = self
             .shared()
-            .map(|(id, topic)| crate::util::digest::mix(id ^ topic.log.digest(compared)));
-        let keys = match compared {
-            Compared::Everything => self.members.digest(|_| true),
-            Compared::LiveState => self.members.digest(self.keys_in_use(cx)),
-        };
+            .map(|(id, topic)| crate::util::digest::mix(id ^ topic.log.digest()));
+        let keys = self.members.digest(self.keys_in_use(cx));
         [
             self.registry.digest(),
             keys,
             topics.fold(0, u64::wrapping_add),
         ]
-    }
-
-    /// Like [`Compared::in_cluster`], but skips the scan of all members if its result makes no
-    /// difference.
-    fn compared_state(&self, cx: &LayerContext<'_>) -> Compared {
-        let is_irrelevant =
-            self.members.len() == 0 && self.shared().all(|(_, topic)| topic.log.era() == 0);
-        if is_irrelevant {
-            Compared::Everything
-        } else {
-            Compared::in_cluster(cx)
-        }
     }
 
     pub(super) fn handle_compare(&mut self, cx: &mut LayerContext<'_>, by: &str, theirs: Digests) {
@@ -237,10 +212,9 @@ impl Topics {
         }
         let [our_definitions, our_keys, our_messages] = self.digests(cx);
         let differ = definitions != our_definitions;
-        let compared = self.compared_state(cx);
         let all = || {
             self.shared()
-                .map(|(id, topic)| (*id, topic.log.digest(compared)))
+                .map(|(id, topic)| (*id, topic.log.digest()))
                 .collect()
         };
         let mut overview = SyncMessage {
@@ -253,7 +227,7 @@ impl Topics {
             ..SyncMessage::default()
         };
         if keys != our_keys {
-            overview.add_known_claims(cx, self.members.digests(), false);
+            overview.add_known_claims(self.members.digests(), false);
         }
         overview
     }
@@ -271,6 +245,9 @@ impl Topics {
             });
             return None;
         };
+        if cx.cx.is_outdated(&received.trailer.feeds.by) {
+            return None;
+        }
         if received
             .digests
             .is_some_and(|theirs| theirs == self.digests(cx))
@@ -296,9 +273,9 @@ impl Topics {
         }
         // If the definitions differ, topic digests arrive together with all definitions.
         let has_drafts = self.registry.has_drafts() && received.topics.is_some();
-        // Any other list of definitions is partial. Responding to it with the rest, as older
-        // releases do, repeats without end if the peer does the same.
-        let is_complete = received.topics.is_some() || !keeps_writers(cx);
+        // Any other list of definitions is partial. Responding to it with the rest would
+        // repeat without end.
+        let is_complete = received.topics.is_some();
         if has_drafts || is_complete && !received.definitions.is_empty() {
             answer.definitions = self.registry.newer_than(&received.definitions);
         }
@@ -402,7 +379,7 @@ impl Topics {
         };
         let lists = received.trailer.lists.as_ref();
         let theirs = theirs.iter().copied().collect_set();
-        answer.claims = self.claims_for(cx, &theirs, lists.is_none());
+        answer.claims = self.claims_for(cx, &theirs);
         let ours = self.members.digests().into_iter().collect_set();
         // Do not request claims again that were rejected here, or that the peer keeps to itself.
         let may_continue = received.claims.is_empty() || restart_comparisons;
@@ -411,34 +388,18 @@ impl Topics {
         if may_continue && answer.claims.len() == TURN_CLAIMS_MAX
             || may_request && !theirs.is_subset(&ours)
         {
-            answer.add_known_claims(cx, ours.into_iter().collect(), true);
+            answer.add_known_claims(ours.into_iter().collect(), true);
         }
     }
 
     /// Chooses the claims to send to a peer that has those with the digests `theirs`.
-    fn claims_for(
-        &self,
-        cx: &LayerContext<'_>,
-        theirs: &BTreeSet<u64>,
-        is_older_release: bool,
-    ) -> Vec<(bool, Claim)> {
+    fn claims_for(&self, cx: &LayerContext<'_>, theirs: &BTreeSet<u64>) -> Vec<(bool, Claim)> {
         let missing = |of: &dyn Fn(&str) -> bool, most| {
             self.members
                 .others(theirs, of)
                 .take(most)
                 .collect::<Vec<_>>()
         };
-        if is_older_release && theirs.len() >= MEMBERS_MAX {
-            // The peer evicts another key for each that it receives, so send only those that it
-            // cannot do without.
-            return missing(
-                &|member| is_group_name(member) || cx.is_live(member),
-                TURN_CLAIMS_MAX,
-            );
-        }
-        if Compared::in_cluster(cx) == Compared::Everything && self.members.len() <= KEYS_MAX / 2 {
-            return missing(&|_| true, TURN_CLAIMS_MAX);
-        }
         let is_in_use = self.keys_in_use(cx);
         let mut claims = missing(&is_in_use, TURN_CLAIMS_MAX);
         let room = self
@@ -459,15 +420,12 @@ impl Topics {
     ) {
         let theirs = theirs.iter().copied().collect_map();
         let now = cx.now();
-        let compared = self.compared_state(cx);
         for (id, topic) in self
             .by_id
             .iter_mut()
             .filter(|(_, topic)| !topic.is_archived)
         {
-            let differs = theirs
-                .get(id)
-                .map(|digest| topic.log.digest(compared) != *digest);
+            let differs = theirs.get(id).map(|digest| topic.log.digest() != *digest);
             if let Some(differs) = differs {
                 topic.differs = differs.then(|| topic.differs.unwrap_or(now));
             }
@@ -501,13 +459,10 @@ impl Topics {
         let Some(topic) = self.by_id.get(id).filter(|it| !it.is_archived) else {
             return Vec::new();
         };
-        // An older release with a full table cannot learn of any more publishers.
-        let may_respond = lists.map_or(theirs.len() < SENDERS_MAX, |lists| !lists.is_second_known);
+        let may_respond = !lists.is_some_and(|lists| lists.is_second_known);
         if may_respond && (is_ahead || topic.log.has_trimmed(theirs, slice)) {
             answer.add_known(cx, *id, topic);
-            if let Some(lists) = answer.lists(cx) {
-                lists.is_second_known = true;
-            }
+            answer.lists().is_second_known = true;
         }
         topic.log.missing_from(theirs, slice)
     }

@@ -27,7 +27,6 @@ use super::registry::Definition;
 use super::settings::{Authority, Order, Settings, Shard, Start, Token, Words};
 use crate::layer::LayerContext;
 pub use crate::layer::VOTERS_MAX;
-use crate::membership::capabilities::Capabilities;
 
 /// The first group's name as a publisher and key owner, and the name of the [`Card`] among the
 /// topic definitions. Other groups include their number in the name.
@@ -237,8 +236,6 @@ pub enum Request {
         /// rolled back too.
         life: u32,
     },
-    /// Lists the live members that run topics but cannot prove their identity.
-    Unproven,
     /// Creates a proof of identity for a call to the named member.
     Prove(String),
     /// Checks a caller's proof of identity.
@@ -273,8 +270,6 @@ pub enum Reply {
     Ahead(u64),
     /// The response to [`Request::Past`].
     Past(Past),
-    /// The response to [`Request::Unproven`].
-    Members(Vec<String>),
     /// The response to [`Request::Prove`].
     Proof(Bytes),
     /// The response to [`Request::Check`].
@@ -344,7 +339,6 @@ impl Topics {
                 }
                 Ok(Reply::Done)
             }
-            Request::Unproven => Ok(Reply::Members(cx.without(Capabilities::SIGNED_CALLS))),
             Request::Prove(to) => Ok(Reply::Proof(self.proof_for(cx, &to))),
             Request::Check { by, proof } => {
                 self.discovery.called_by(&by);
@@ -570,7 +564,6 @@ wire! {
         8 Ahead { topic, payloads: Unbounded },
         9 Past(group),
         10 Renew { before, life },
-        11 Unproven,
         12 Prove(member),
         13 Check { by, proof },
         14 Identify(log)
@@ -582,7 +575,6 @@ wire! {
         7 Crowded,
         8 Ahead(first),
         9 Past(past),
-        11 Members(names),
         12 Proof(proof),
         13 Caller(caller)
     }
@@ -662,7 +654,6 @@ mod tests {
                 before: 1,
                 life: u32::MAX,
             },
-            Request::Unproven,
             Request::Prove("ada".into()),
             Request::Check {
                 by: "ada".into(),
@@ -695,7 +686,6 @@ mod tests {
                 highest: 1 << 40,
                 ..Past::default()
             }),
-            Reply::Members(vec!["ada".into()]),
             Reply::Proof("proof".into()),
             Reply::Caller(Caller::Doubted),
         ] {

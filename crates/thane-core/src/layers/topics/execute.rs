@@ -9,7 +9,6 @@ use super::command::{
     Cursor, Moved, OVERLAP, REDEFINED, StartAt, Summary, TopicAnswer, TopicCommand,
 };
 use super::feeds::FlowId;
-use super::forgetting::Compared;
 use super::generations::{self, Generations};
 use super::keys::{KeySeed, OwnKey, PublicKey, Signed};
 use super::limits::{BATCH_MESSAGES_MAX, CAUSAL_DEPS_MAX, MESSAGE_BYTES_MAX};
@@ -552,7 +551,6 @@ impl Topics {
         if let Some(read) = read
             .as_mut()
             .filter(|read| position >= log.front() && log.can_improve(read))
-            && Compared::in_cluster(cx) == Compared::LiveState
         {
             *read = log.version_vector(position, Some(read));
         }

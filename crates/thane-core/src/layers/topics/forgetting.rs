@@ -3,9 +3,6 @@
 //! Logs forget publishers by [era](super::log). Keys need no such agreement, because learning a key
 //! again does no harm. Members compare only the keys that are *in use*, and each keeps a limited
 //! number of the others for itself.
-//!
-//! Older releases compare everything they have ever seen. While one of them is a member, the others
-//! do the same.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,11 +11,10 @@ use thane_wire::CollectExt;
 
 use super::Topics;
 use super::authority::is_group_name;
-use super::limits::{IDLE_KEYS_MAX, INHERITED_KEYS_MAX, KEYS_MAX};
+use super::limits::{IDLE_KEYS_MAX, INHERITED_KEYS_MAX};
 use super::settings::Token;
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
-use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
 
 /// Minimum time between two sweeps.
@@ -47,28 +43,6 @@ impl Forgetting {
     /// has forgotten.
     pub(super) fn inherited_keys_max(&self) -> usize {
         INHERITED_KEYS_MAX.min(self.idle_keys_max)
-    }
-}
-
-/// Which state the members compare.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Compared {
-    /// Every publisher and key, as older releases expect.
-    Everything,
-    /// Publishers with their stamps, and the keys that are in use.
-    LiveState,
-}
-
-impl Compared {
-    pub(super) fn in_cluster(cx: &LayerContext<'_>) -> Self {
-        let all_forget = cx
-            .entries()
-            .all(|entry| entry.abilities.has(Capabilities::KEEPS_WRITERS));
-        if all_forget {
-            Self::LiveState
-        } else {
-            Self::Everything
-        }
     }
 }
 
@@ -122,9 +96,8 @@ impl Topics {
         }
         self.forgetting.swept = now;
         self.discovery.retain_callers(|member| cx.is_live(member));
-        let all_forget = Compared::in_cluster(cx) == Compared::LiveState;
         // A member that counted eras alone would make its cluster appear to have been away.
-        let all_peers_forget = all_forget && cx.peers().next().is_some();
+        let has_peers = cx.peers().next().is_some();
         let mut has_advanced = false;
         for (id, topic) in self
             .by_id
@@ -142,7 +115,7 @@ impl Topics {
             }
             let is_new_era = topic
                 .log
-                .advance_era(now, all_peers_forget, |member| cx.is_live(member));
+                .advance_era(now, has_peers, |member| cx.is_live(member));
             let forgotten = topic.log.forget_publishers();
             cx.counters().topic_publishers_forgotten += forgotten as u64;
             if is_trimmed || is_new_era || forgotten > 0 {
@@ -153,9 +126,7 @@ impl Topics {
         if has_advanced {
             self.restart_comparisons(cx);
         }
-        if all_forget || self.members.len() > KEYS_MAX / 2 {
-            self.forget_keys(cx);
-        }
+        self.forget_keys(cx);
     }
 
     fn forget_keys(&mut self, cx: &mut LayerContext<'_>) {

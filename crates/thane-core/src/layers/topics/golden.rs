@@ -240,8 +240,7 @@ impl Drawn {
                 before: self.number() as u32,
                 life: self.number() as u32,
             },
-            8 => Request::Unproven,
-            9 => Request::Prove(self.text()),
+            8 | 9 => Request::Prove(self.text()),
             _ => Request::Check {
                 by: self.text(),
                 proof: self.bytes(),

@@ -20,7 +20,6 @@ use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layers::replication::{Encoded, PeerState, REQUEST_TIMEOUT, ROUND_PACKETS_MAX, Rumor};
 use crate::layers::stop::Turn;
-use crate::membership::capabilities::Capabilities;
 use crate::util::encoded;
 use crate::util::time::Time;
 
@@ -35,7 +34,6 @@ const QUIET_BATCHES_MAX: usize = 3;
 #[derive(Debug)]
 pub(super) struct Rumored {
     batch: Arc<MessageBatch>,
-    pub(super) is_for_older_members: bool,
 }
 
 impl Topics {
@@ -383,9 +381,7 @@ impl Topics {
             numbers: numbers.clone(),
             offerer,
         };
-        if cx.is_capable(by, Capabilities::FEEDS)
-            && self.consider_source(cx, flow, candidate).is_some()
-        {
+        if cx.cx.table.find(by).is_some() && self.consider_source(cx, flow, candidate).is_some() {
             return true;
         }
         self.cancel_search(flow, numbers.start);
@@ -471,7 +467,6 @@ impl Topics {
                     bytes,
                     is_whole: matches!(part, Part::Batch { .. }),
                     known_by,
-                    is_fed: body.is_for_older_members,
                 }
             },
         );
@@ -484,7 +479,6 @@ pub(super) fn rumor(batch: &Arc<MessageBatch>) -> Rumor<BatchId, Rumored> {
         id: batch.id.clone(),
         body: Rumored {
             batch: Arc::clone(batch),
-            is_for_older_members: false,
         },
         size: batch.whole.len(),
     }

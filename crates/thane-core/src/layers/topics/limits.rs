@@ -74,8 +74,7 @@ pub const FRUITLESS_MAX: u32 = 8;
 pub const FRUITLESS_GAP: Duration = Duration::from_secs(1);
 /// Per-message overhead that counts toward the history limits, in bytes.
 pub const MESSAGE_COST: u64 = 64;
-/// Maximum number of members whose keys an older release stores. Each claim that it receives beyond
-/// that evicts another.
+/// Maximum number of members whose keys one comparison lists.
 pub const MEMBERS_MAX: usize = 4096;
 /// Maximum number of members whose keys are stored. Beyond it, only the voters' keys are accepted.
 pub const KEYS_MAX: usize = 1 << 16;

@@ -14,7 +14,6 @@ use super::limits::TURN_BYTES_MAX;
 use super::messages::SyncMessage;
 use super::settings::Token;
 use crate::layer::LayerContext;
-use crate::membership::capabilities::Capabilities;
 
 /// Maximum size of the batches of one flow that are sent without a feed.
 const INLINE_BYTES_MAX: usize = 2048;
@@ -24,13 +23,9 @@ const HEADS_MAX: usize = 128;
 impl Topics {
     /// Adds this member's name to a message for `peer`, which is empty if it is not known yet.
     pub(super) fn sign_turn(&self, cx: &LayerContext<'_>, peer: &str, turn: &mut SyncMessage) {
-        if cx.config().abilities.has(Capabilities::FEEDS) {
-            turn.trailer.lists.get_or_insert_default();
-            turn.trailer.feeds.by = cx.own_name().to_string();
-            turn.trailer.feeds.can_follow = !peer.is_empty() && self.feeds.can_dial(cx, peer);
-        } else {
-            turn.trailer.feeds.ages.clear();
-        }
+        turn.trailer.lists.get_or_insert_default();
+        turn.trailer.feeds.by = cx.own_name().to_string();
+        turn.trailer.feeds.can_follow = !peer.is_empty() && self.feeds.can_dial(cx, peer);
     }
 
     pub(super) fn age_of(&self, cx: &LayerContext<'_>, batch: &MessageBatch) -> Option<u64> {
@@ -49,8 +44,7 @@ impl Topics {
         if peer.by.is_empty() {
             self.hide_expected(cx, answer);
         }
-        if peer.can_follow && cx.is_live(&peer.by) && cx.config().abilities.has(Capabilities::FEEDS)
-        {
+        if peer.can_follow && cx.is_live(&peer.by) {
             let mut heads = self.invitations(&batches);
             // A feed has only delivered batches, and the peer may have what the others wait for.
             batches.retain(|batch| {
@@ -189,7 +183,7 @@ impl Topics {
         let has_advanced = self.accept_fetched(cx, &batches, Some(&received.trailer.endorsements));
         cx.counters().topic_posts_caught_up += cx.counters().topic_posts_taken - taken;
 
-        if !peer.heads.is_empty() && !cx.is_impersonation(&peer.by) {
+        if !peer.heads.is_empty() && !cx.refuses_sender(&peer.by) {
             self.schedule.extend(cx);
             for head in &peer.heads {
                 self.receive_head(cx, &peer.by, head.clone());

@@ -22,7 +22,7 @@ const VERDICT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const MEMBERS_MAX: usize = 256;
 /// Number of members queried for their initial verdict on a key.
 const INITIAL_VERDICTS: usize = 8;
-/// How long a publisher waits for the initial verdicts. Older releases do not send any.
+/// How long a publisher waits for the initial verdicts. A member may have failed unnoticed.
 const INITIAL_VERDICTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which a member is queried again, in case a packet was lost.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,5 +1,4 @@
-//! Additions to a full state exchange. One may follow Serf's state, where Serf and earlier releases
-//! ignore it.
+//! Additions to a full state exchange. One may follow Serf's state, where Serf ignores it.
 
 use thane_wire::msgpack::Reader;
 use thane_wire::stream::PushPull;

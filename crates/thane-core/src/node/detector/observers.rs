@@ -5,8 +5,8 @@
 //! only a hint, which starts a [verification](super::verification). This module maintains the ring,
 //! the connections and the heartbeats.
 //!
-//! The connection begins as an ordinary TCP ping with a reserved sequence number. A Serf member or
-//! an earlier release that has taken over the address therefore acknowledges it, closes it, and
+//! The connection begins as an ordinary TCP ping with a reserved sequence number. A Serf member
+//! that has taken over the address therefore acknowledges it, closes it, and
 //! logs nothing.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -57,12 +57,12 @@ impl Node {
         }
         let records = identities.directory.digest();
         let seq = self.gatekeeper.spot_checks.last_seq.wrapping_add(1);
+        let addr = self.cx.table[id].reached_at();
         let turn = Turn {
             body: self.digest_request(events),
-            sections: self.layers.open_sections(&mut self.cx),
+            sections: self.layers.open_sections(&mut self.cx, addr),
         };
         let ask = SpotCheck::Ask { seq, records, turn };
-        let addr = self.cx.table[id].reached_at();
         if !send_spot_check(&mut self.cx, addr, Receiver::Member(id), &ask) {
             return false;
         }
@@ -132,7 +132,9 @@ impl Node {
         };
         Some(Turn {
             body,
-            sections: self.layers.answer_sections(&mut self.cx, &turn.sections),
+            sections: self
+                .layers
+                .answer_sections(&mut self.cx, from, &turn.sections),
         })
     }
 
@@ -141,7 +143,7 @@ impl Node {
             && self.continue_comparison(None, from, body).is_ok()
             // A layer that has more to say starts over on the stream, as it would after a broken
             // connection.
-            && self.layers.answer_sections(&mut self.cx, &sections).is_empty();
+            && self.layers.answer_sections(&mut self.cx, from, &sections).is_empty();
         if !is_over {
             self.abandon_spot_check();
         } else if let Some(Pending {

@@ -79,7 +79,7 @@ impl FirstJoin {
 }
 
 impl Node {
-    /// See [`ExtendedInput::SkipEarlierEvents`](crate::ExtendedInput::SkipEarlierEvents).
+    /// See [`Input::SkipEarlierEvents`](crate::Input::SkipEarlierEvents).
     pub(crate) fn skip_earlier_events(&mut self, now: Time) {
         self.input(now, |node| node.serf.first_join.is_without_replay = true);
     }
@@ -87,7 +87,7 @@ impl Node {
     /// Returns whether the first attempt to join is in progress or [announced], and has not reached
     /// another member yet.
     ///
-    /// [announced]: crate::ExtendedInput::ExpectJoin
+    /// [announced]: crate::Input::ExpectJoin
     #[doc(hidden)]
     pub fn awaits_first_join(&self) -> bool {
         let Attempt::Pending { deadline } = self.cx.search.seeds else {

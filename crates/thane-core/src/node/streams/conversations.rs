@@ -56,6 +56,9 @@ impl Node {
         if layer == TUNNEL_LAYER && is_inbound {
             return self.tunneled_packet_arrived(id, message);
         }
+        if layer != 0 && is_inbound && self.cx.must_be_outdated(peer) {
+            return self.end_conversation(id);
+        }
         if layer != 0 {
             return self
                 .layers
@@ -92,7 +95,7 @@ impl Node {
         } else {
             &turn.sections
         };
-        let sections = self.layers.answer_sections(&mut self.cx, received);
+        let sections = self.layers.answer_sections(&mut self.cx, peer, received);
         if let Some(talk) = self
             .cx
             .streams

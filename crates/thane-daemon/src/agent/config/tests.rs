@@ -277,7 +277,7 @@ fn files_are_read_as_editors_save_them() {
     assert_eq!(plain.text(keys::NODE_NAME), Some("Küche"));
     let marked = format!("\u{feff}{SETTINGS}");
     let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let big: Vec<u8> = SETTINGS.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
     for file in [marked.as_bytes(), &little, &big] {
         assert_eq!(
             layered(&[("c.json", file)], &["c.json"], &[]).as_ref(),
@@ -299,9 +299,7 @@ fn files_are_read_as_editors_save_them() {
     )
     .unwrap_err();
     assert!(
-        refused.contains("not UTF-8")
-            && refused.contains("'ü'")
-            && refused.contains("line 2, column 3"),
+        refused.contains("not UTF-8") && refused.contains("line 2, column 3"),
         "{refused}"
     );
 }

@@ -169,12 +169,7 @@ impl Diagnostics {
             recent: numbers(&recent),
             dropped: dropped_packet(node).await,
             sealed: key_use(node).await,
-            unproven: node
-                .unproven_members()
-                .await
-                .unwrap_or_default()
-                .into_iter()
-                .collect_set(),
+            outdated: node.outdated_members().await,
             files_failed: faults::files()
                 .into_iter()
                 .map(|(file, why)| (file.to_owned(), why))

@@ -50,9 +50,8 @@ impl Operation for ExamineMember {
 pub(crate) fn call_failed(error: CallError, member: &str, command: &str) -> Error {
     match error {
         CallError::NoService(_) => Error::disabled(format!(
-            "{member} runs an earlier release, or requires a token although its gossip is \
-             unencrypted; upgrade it, or run 'thane {command}' on its host if its release has that \
-             command"
+            "{member} runs no agent, or requires a token although its gossip is unencrypted; run \
+             'thane {command}' on its host"
         )),
         CallError::NotSent(_) => Error::not_found(format!(
             "{member:?} is not a live Thane member of this cell; check its name and status with \

@@ -2,8 +2,7 @@
 //! settings, and the usage of the consistent keys.
 //!
 //! A tag could spread these settings to every member, but tags belong to the user. A survey is sent
-//! only for a diagnosis, to read the clocks or to close a join token. Earlier releases reject the
-//! request without logging it, and Serf members never receive it.
+//! only for a diagnosis, to read the clocks or to close a join token. Serf members never receive it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};

@@ -159,7 +159,7 @@ impl Reports {
                     .of(name)
                     .is_none_or(|status| problem(name, status).is_none())
         };
-        // The followers of earlier releases do not contact any other voter, not even the leader.
+        // A follower that has not even reached the leader has not begun to probe.
         let probing = self
             .all()
             .filter(|(name, status)| works(name) && reaches(status, leader));

@@ -53,8 +53,7 @@ pub(super) enum Progress {
     /// The list has events that are new to the client, or the client has sent no index.
     Advanced,
     Unchanged,
-    /// The index is from an event that has not reached this member, from before a restart, or from
-    /// an earlier release.
+    /// The index is from an event that has not reached this member, or from before a restart.
     Unknown,
 }
 

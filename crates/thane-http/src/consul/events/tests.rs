@@ -76,7 +76,7 @@ async fn a_client_waits_for_events_with_a_name() {
 }
 
 #[tokio::test]
-async fn an_index_of_an_earlier_release_does_not_block_for_long() {
+async fn an_unknown_index_does_not_block_for_long() {
     let agent = Agent::start().await;
     agent.put("/v1/event/fire/deploy", "v1").await;
     listed(&agent, 1).await;

@@ -7,9 +7,7 @@ use thane_core::kv::{self, Kv};
 use thane_core::operator::{self, Operator, Record};
 use thane_core::relocation::{Origin, Plan};
 use thane_core::services::{self, Services};
-use thane_core::{
-    Capabilities, Config, ConfigError, ExtendedInput, Seed, Startup, StartupError, Time,
-};
+use thane_core::{Capabilities, Config, ConfigError, Input, Seed, Startup, StartupError, Time};
 
 use super::topic_budget;
 use crate::access::{Access, OperatorPublicKey};
@@ -108,9 +106,6 @@ impl Builder {
                 }])
             })?;
         let mut core = RecordedNode::new(self.host, config, seed, layers, recording)?;
-        if self.has_typed_errors {
-            core.use_typed_errors();
-        }
         let mut storage = settings.storage;
         let name = &core.config().name;
         let identity = load_identity(&mut startup, &settings.identity, name, storage.as_mut())?;
@@ -132,7 +127,7 @@ impl Builder {
             let stored = core.topic_pressure(Time::ZERO).unwrap_or_default();
             let bytes = topic_budget::raised(&mut **storage, budget, stored.memory_bytes)
                 .map_err(unreadable)?;
-            core.handle(Time::ZERO, ExtendedInput::LimitTopicMemory { bytes }.into());
+            core.handle(Time::ZERO, Input::LimitTopicMemory { bytes });
         }
         Ok(Restored {
             core,

@@ -122,7 +122,7 @@ pub struct Index {
     now: u64,
     /// The last time when only outputs changed.
     outputs_changed: u64,
-    /// The catalog's keys in the system store, and the copies of them that members announce.
+    /// The catalog's keys in the system store.
     external: Records,
     /// The members that have failed. Other members may deregister their records.
     failed: BTreeMap<Arc<str>, Member>,
@@ -180,7 +180,7 @@ impl Index {
     }
 
     /// All nodes with this name. There can be several if members announce external nodes
-    /// themselves, as earlier releases do.
+    /// themselves, as Thane 0.1.0 did.
     pub fn nodes_named(&self, name: &str) -> impl Iterator<Item = &Arc<Node>> + use<'_> {
         let name: Arc<str> = name.into();
         let from_name = self.nodes.range((Arc::clone(&name), "".into())..);

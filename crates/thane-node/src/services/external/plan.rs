@@ -206,27 +206,6 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Deletes adopted services whose member has returned, unless they were registered again in the
-    /// meantime. That member has the current versions.
-    pub(super) fn hand_back(&mut self) {
-        let index = self.index;
-        let records = self.records;
-        let announced = index
-            .nodes()
-            .filter(|node| !node.is_member() && !node.is_external());
-        for node in announced.filter(|node| !index.has_failed(&node.owner)) {
-            for service in records.services(&node.name) {
-                let items = stored_items(records, &node.name, &Part::Service(service.id.clone()));
-                if items
-                    .iter()
-                    .all(|stamped| stamped.stamp == Stamped::ADOPTED)
-                {
-                    self.delete_items(&items);
-                }
-            }
-        }
-    }
-
     /// Discards the removals for a member that is alive again.
     ///
     /// That member may have come back upgraded, and imported external services that were
@@ -417,7 +396,7 @@ fn stored_items<'a>(records: &'a Records, node: &str, part: &Part) -> Vec<&'a St
     items
 }
 
-/// Converts an external node that a member announces itself, as earlier releases do, into items.
+/// Converts an external node that a member announces itself, as Thane 0.1.0 did, into items.
 pub(crate) fn items_of<'a>(
     index: &'a Index,
     node: &'a Node,

@@ -9,11 +9,7 @@ use thane_wire::CollectExt;
 use super::item::{self, Item, REMOVALS, Removal, Stamped};
 use super::{ExternalCheck, ExternalNode, PREFIX, Part};
 use crate::kv::Update;
-use crate::services::record::{RecordId, Service};
-
-/// The hashes of the copies that one member announces of one external node, by service ID. The node
-/// itself has an empty ID.
-pub(crate) type Copies = BTreeMap<String, u64>;
+use crate::services::record::Service;
 
 /// Updates arrive one key at a time, so a service may be here without its node, or a check without
 /// its service.
@@ -28,13 +24,11 @@ pub(crate) struct Records {
     ids: BTreeSet<(String, String)>,
     /// After the watch has overflowed, the keys that it has not resent yet.
     unconfirmed: BTreeSet<Arc<str>>,
-    /// By node, and then by the member that announces them.
-    copies: BTreeMap<String, BTreeMap<Arc<str>, Copies>>,
 }
 
 impl Records {
     pub(crate) fn is_empty(&self) -> bool {
-        self.items.is_empty() && self.copies.is_empty()
+        self.items.is_empty()
     }
 
     pub(crate) fn get(&self, node: &str, part: &Part) -> Option<&Stamped> {
@@ -213,48 +207,6 @@ impl Records {
             _ => {}
         }
         before.into_iter().chain(after).collect()
-    }
-
-    // ---- copies for earlier releases ----
-
-    /// For each node, the members that announce copies of it.
-    pub(crate) fn copies(&self) -> &BTreeMap<String, BTreeMap<Arc<str>, Copies>> {
-        &self.copies
-    }
-
-    /// Records the hash of a member's copy, or that it has none. Returns whether it had one before.
-    pub(crate) fn set_copy(&mut self, owner: &Arc<str>, id: &RecordId, hash: Option<u64>) -> bool {
-        if let Some(hash) = hash {
-            let copies = self
-                .copies
-                .entry(id.node.clone())
-                .or_default()
-                .entry(Arc::clone(owner))
-                .or_default();
-            return copies.insert(id.service.clone(), hash).is_some();
-        }
-        let Some(holders) = self
-            .copies
-            .get_mut(&id.node)
-            .filter(|_| id.check.is_empty())
-        else {
-            return false;
-        };
-        let had_copy = holders
-            .get_mut(owner)
-            .is_some_and(|copies| copies.remove(&id.service).is_some());
-        holders.retain(|_, copies| !copies.is_empty());
-        if holders.is_empty() {
-            self.copies.remove(&id.node);
-        }
-        had_copy
-    }
-
-    pub(crate) fn forget_copies(&mut self, owner: &str) {
-        self.copies.retain(|_, holders| {
-            holders.remove(owner);
-            !holders.is_empty()
-        });
     }
 }
 

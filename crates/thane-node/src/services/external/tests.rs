@@ -6,12 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thane_core::kv::command::KvCommand;
 use thane_core::kv::{Kv, SYSTEM_NUMBER, Watch};
-use thane_core::services::{self, Change};
+use thane_core::services::Change;
 use thane_core::{Answer, Capabilities, Config, Input, Member, Status, Time};
 
 use super::item::Item;
 use super::*;
-use crate::compat::v0_1_0::{Holder, Peers, TURN};
 use crate::kv::Update;
 use crate::services::{Health, Index, MEMBER_CHECK, NodeRecord, Record, RecordId};
 
@@ -166,38 +165,6 @@ impl Replica {
         plan::items_of(&self.index, node, Stamped::IMPORTED)
             .map(Stamped::put)
             .collect()
-    }
-
-    /// Lets `own` update its copies, and returns the IDs of those that it has changed.
-    fn review(
-        &mut self,
-        holder: &mut Holder,
-        own: &str,
-        members: &[(&str, Status)],
-        now: Time,
-    ) -> Vec<String> {
-        let with_capabilities = |&(name, status): &(&str, Status)| {
-            let system = if name == "old" {
-                Capabilities::NONE
-            } else {
-                Capabilities::layer(SYSTEM_NUMBER)
-            };
-            (
-                self.member(name, status),
-                system | Capabilities::layer(services::NUMBER),
-            )
-        };
-        let peers = Peers::new(own, members.iter().map(with_capabilities));
-        let changes = holder
-            .review(&self.index, own, &peers, now)
-            .into_iter()
-            .flatten();
-        let apply = |(id, copy): (RecordId, Option<Bytes>)| {
-            let sign = if copy.is_some() { '+' } else { '-' };
-            self.set_record(own, &id, copy);
-            format!("{sign}{}/{}", id.node, id.service)
-        };
-        changes.map(apply).collect()
     }
 }
 
@@ -432,42 +399,24 @@ fn a_member_that_never_knew_a_dead_machine_can_deregister_it() {
 }
 
 #[test]
-fn an_earlier_release_that_returns_has_the_current_value_of_an_adopted_service() {
-    for is_upgraded in [false, true] {
-        let mut replica = Replica::new();
-        replica.set_status("old", Status::Alive);
-        replica.announce("old", "db", service("mail", 25));
-        replica.announce("old", "db", service("sql", 7));
-        let import = replica.import_of("db");
-        replica.announce("old", "db", service("sql", 1));
-        replica.set_status("old", Status::Failed);
-        replica.register(registration("db", service("web", 80), &[]));
+fn an_import_replaces_the_services_that_were_adopted_from_its_member() {
+    let mut replica = Replica::new();
+    replica.set_status("old", Status::Alive);
+    replica.announce("old", "db", service("mail", 25));
+    replica.announce("old", "db", service("sql", 7));
+    let import = replica.import_of("db");
+    replica.announce("old", "db", service("sql", 1));
+    replica.set_status("old", Status::Failed);
+    replica.register(registration("db", service("web", 80), &[]));
 
-        if is_upgraded {
-            replica.change(|plan| plan.deregister("db", &Part::Service("mail".to_owned())));
-            replica.records.clear();
-            replica.apply(vec![Change::MemberGone("old".into())]);
-            replica.write(import);
-        } else {
-            replica.set_status("old", Status::Alive);
-            replica.set_record(
-                "old",
-                &RecordId {
-                    node: "db".to_owned(),
-                    ..RecordId::service("mail")
-                },
-                None,
-            );
-            replica.announce("old", "db", service("sql", 7));
-        }
-        replica.change(|plan| {
-            plan.settle_removals("old");
-            plan.hand_back();
-        });
-        let mut shown = replica.shown();
-        shown.sort();
-        assert_eq!(shown, ["db/sql:7", "db/web:80"], "upgraded: {is_upgraded}");
-    }
+    replica.change(|plan| plan.deregister("db", &Part::Service("mail".to_owned())));
+    replica.records.clear();
+    replica.apply(vec![Change::MemberGone("old".into())]);
+    replica.write(import);
+    replica.change(|plan| plan.settle_removals("old"));
+    let mut shown = replica.shown();
+    shown.sort();
+    assert_eq!(shown, ["db/sql:7", "db/web:80"]);
 }
 
 #[test]
@@ -602,61 +551,4 @@ fn an_import_does_not_undo_a_deregistration_from_while_its_member_was_down() {
     replica.write(import);
     replica.change(|plan| plan.settle_removals("old"));
     assert_eq!(replica.shown(), ["db/mail:25"]);
-}
-
-#[test]
-fn earlier_releases_get_exactly_one_copy_of_each_service() {
-    use Status::{Alive, Failed};
-    let mut replica = Replica::new();
-    let a = &mut Holder::default();
-    let b = &mut Holder::default();
-    let start = Time::ZERO;
-    replica.register(registration("db", service("sql", 1), &[]));
-    assert!(
-        replica
-            .review(a, "a", &[("a", Alive), ("b", Alive)], start)
-            .is_empty(),
-        "no member needs copies"
-    );
-
-    let mixed = [("a", Alive), ("b", Alive), ("old", Alive)];
-    assert!(
-        replica.review(b, "b", &mixed, start).is_empty() && b.is_waiting,
-        "a comes first"
-    );
-    assert_eq!(
-        replica.review(b, "b", &mixed, start + TURN),
-        ["+db/", "+db/sql"]
-    );
-    assert!(
-        replica.review(a, "a", &mixed, start + TURN).is_empty(),
-        "b keeps the node"
-    );
-    assert_eq!(replica.shown(), ["db/sql:1"], "this release ignores copies");
-
-    replica.set_status("b", Failed);
-    let without_b = [("a", Alive), ("b", Failed), ("old", Alive)];
-    assert!(
-        replica.review(a, "a", &without_b, start + TURN).is_empty(),
-        "the copies of b are still listed"
-    );
-    replica.register(registration("db", service("mail", 25), &[]));
-    assert_eq!(
-        replica.review(a, "a", &without_b, start + TURN),
-        ["+db/", "+db/mail"]
-    );
-
-    replica.set_status("b", Alive);
-    assert_eq!(
-        replica.review(b, "b", &mixed, start + TURN),
-        ["-db/", "-db/sql"]
-    );
-    assert_eq!(replica.review(a, "a", &mixed, start + TURN), ["+db/sql"]);
-    replica.change(|plan| plan.deregister("db", &Part::Service("sql".to_owned())));
-    assert_eq!(replica.review(a, "a", &mixed, start + TURN), ["-db/sql"]);
-    assert_eq!(
-        replica.review(a, "a", &mixed[..2], start + TURN),
-        ["-db/", "-db/mail"],
-        "the upgrade is over"
-    );
 }

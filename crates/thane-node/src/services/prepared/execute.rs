@@ -89,13 +89,6 @@ pub struct Match {
     pub external: Option<ExternalNode>,
 }
 
-impl Match {
-    /// Creates a match, for a [`Fallback`](super::Fallback).
-    pub fn new(instance: Instance, external: Option<ExternalNode>) -> Self {
-        Self { instance, external }
-    }
-}
-
 /// The number of executions on this member, by result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
@@ -326,7 +319,10 @@ pub(super) fn select(
 fn to_matches(index: &Index, instances: Vec<Cow<'_, Instance>>) -> Vec<Match> {
     let matches = instances.into_iter().map(|instance| {
         let external = index.external_node(&instance.node).cloned();
-        Match::new(instance.into_owned(), external)
+        Match {
+            instance: instance.into_owned(),
+            external,
+        }
     });
     matches.collect()
 }

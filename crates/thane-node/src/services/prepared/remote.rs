@@ -3,7 +3,6 @@
 //! A request is a [`ServiceQuery`], so only the cell that executes a prepared query needs to have
 //! it. The other cell never fails over.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use super::execute::select;
 use super::{Failover, Match, PreparedQueries, ServiceQuery};
 use crate::Error;
 use crate::access::{Authorizer, Client, Interface, Origin};
-use crate::cells::{CUT_OFF, CallError, Cells, FleetError, is_cut_off, service};
+use crate::cells::{CUT_OFF, CallError, FleetError, service};
 use crate::node::Node;
 use crate::services::{Instance, NodeRecord, Record, catalog};
 use crate::task::boxed;
@@ -30,15 +29,6 @@ const RANKING_AGE_MAX: Duration = Duration::from_secs(600);
 /// measurements.
 const MEASUREMENT_BLOCKING: Duration = Duration::from_secs(1);
 const MEASUREMENT_BACKGROUND: Duration = Duration::from_secs(10);
-
-/// Fetches all instances of a service from a cell that runs a release without prepared queries. The
-/// arguments are the cell, the service and the timeout.
-pub type Fallback = fn(
-    Cells,
-    String,
-    String,
-    Duration,
-) -> Pin<Box<dyn Future<Output = Result<Vec<Match>, Error>> + Send>>;
 
 /// The cells that responded to the last measurement, nearest first.
 #[derive(Debug, Default)]
@@ -143,8 +133,8 @@ impl Encoded {
             digest,
             health_digest,
         });
-        Some(Match::new(
-            Instance {
+        Some(Match {
+            instance: Instance {
                 node,
                 service: Arc::new(service),
                 created,
@@ -153,7 +143,7 @@ impl Encoded {
                 health_digest,
             },
             external,
-        ))
+        })
     }
 }
 
@@ -220,12 +210,6 @@ pub(crate) async fn serve(node: &Node, request: &Bytes) -> Result<Bytes, CallErr
 }
 
 impl PreparedQueries {
-    /// Sets the lookup for cells that run a release without prepared queries. Only the first call
-    /// has an effect. `thane-http` sets one that uses Consul's API.
-    pub fn set_fallback(&self, fallback: Fallback) {
-        self.shared().fallback.get_or_init(|| fallback);
-    }
-
     /// Applies the DNS policy to queries from other cells, so that they find only the instances
     /// that it may read. Only the first call has an effect.
     pub fn set_authorizer(&self, authorizer: &Authorizer) {
@@ -242,16 +226,6 @@ impl PreparedQueries {
         let result = cells
             .call_repeatable(cell, service::INSTANCES, wire::encode(query), timeout)
             .await;
-        // Skip the fallback if the contact is cut off from its cell. It would only return the same
-        // instances, marked as failed.
-        if let (Err(CallError::Unreached(reason)), Some(fallback)) =
-            (&result, self.shared().fallback.get())
-            && !is_cut_off(reason)
-        {
-            let mut matches = fallback(cells, cell.to_owned(), query.name.clone(), timeout).await?;
-            matches.retain(|found| query.matches(&found.instance));
-            return Ok(matches);
-        }
         decode(&result?).ok_or_else(|| Error::internal("its response cannot be read"))
     }
 

@@ -120,7 +120,7 @@ impl SessionReport {
         }
     }
 
-    /// Whether every session exists and was renewed, which is all that earlier releases learn.
+    /// Whether every session exists and was renewed. Version 0.1.4 expects this before a report.
     pub fn is_all_renewed(&self) -> bool {
         let is_live = |it: &Standing| matches!(it, Standing::Live(_) | Standing::Summarized(_));
         self.sessions.iter().all(is_live)
@@ -168,7 +168,7 @@ mod tests {
 
     /// Members of other releases depend on these bytes.
     #[test]
-    fn earlier_releases_read_the_answer_and_whether_all_sessions_exist() {
+    fn a_report_follows_the_answer_and_whether_all_sessions_exist() {
         let report = SessionReport::of(&store_with_locks(1), &[ID, ENDED], |_| true);
         let bytes = report.after(&Answer::Busy);
         let expected = b"\x0a\xc2\x92\x02\x92\x01\x99\xa0\xa0\0\0\0\x90\x01\x01\0\x91\xa2k0\x02\0";

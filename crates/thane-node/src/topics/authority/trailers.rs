@@ -1,7 +1,7 @@
 //! Optional data after a [`Question`] or an [`Answer`].
 //!
-//! Earlier releases ignore bytes after a message. A trailer therefore needs no negotiation: an
-//! older voter handles the plain question, and the member notices that the answer has no trailer.
+//! Decoders ignore bytes after a message. A new trailer therefore needs no negotiation: a voter
+//! of 0.1.4 handles the plain question, and the member notices that the answer has no trailer.
 
 use bytes::Bytes;
 use thane_core::consistent::{Position, SessionId};
@@ -30,12 +30,6 @@ pub struct Hints {
     /// A voter that the member cannot reach. If that voter is the leader, the receiver relays the
     /// question.
     pub unreachable: Option<String>,
-    /// Whether the member's replica can apply [large
-    /// transactions](crate::consistent::Command::admit). If not, it gets a snapshot instead.
-    pub applies_large: bool,
-    /// Whether the member's replica applies the
-    /// [capacity](crate::consistent::ConsistentStore::bytes_max) of the cluster.
-    pub applies_capacity: bool,
     /// Whether the replica is empty and in the voter's own process. An empty snapshot then tells it
     /// to share the voter's keys.
     pub can_share: bool,
@@ -80,19 +74,21 @@ wire! {
 /// The encoding of [`Hints::sessions`].
 type Sessions = Most<{ SessionReport::SESSIONS_MAX }>;
 
-/// Later releases have appended fields, and each is omitted if neither it nor a later one is set.
+/// A trailing field is omitted if neither it nor a later one is set.
 impl Wire for Hints {
     fn write(&self, w: &mut Writer<'_>) {
         self.replica.write(w);
         self.highest_revision.write(w);
         self.unreachable.write(w);
 
-        let flags = [self.applies_large, self.applies_capacity, self.can_share];
+        // Without the first two, a voter of 0.1.4 takes this member for one that cannot apply large
+        // transactions and capacities.
+        let flags = [true, true, self.can_share];
         let is_longest = self.applies_skipping || self.wants_outcomes || self.amendment.is_some();
         let is_longer = self.part_bytes.is_some() || self.last_write.is_some() || is_longest;
         let is_long = self.accepts_stale || self.wanted.is_some() || is_longer;
         if self.sessions.is_empty() && !is_long {
-            let count = flags.iter().rposition(|flag| *flag).map_or(0, |at| at + 1);
+            let count = flags.len() - usize::from(!self.can_share);
             return flags[..count].iter().for_each(|flag| flag.write(w));
         }
         for flag in flags {
@@ -116,12 +112,14 @@ impl Wire for Hints {
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
+        let replica = Wire::read(r, "replica")?;
+        let highest_revision = Wire::read(r, "highest_revision")?;
+        let unreachable = Wire::read(r, "unreachable")?;
+        let _always_set: [bool; 2] = [<Last>::read(r, "flags")?, <Last>::read(r, "flags")?];
         Ok(Self {
-            replica: Wire::read(r, "replica")?,
-            highest_revision: Wire::read(r, "highest_revision")?,
-            unreachable: Wire::read(r, "unreachable")?,
-            applies_large: <Last>::read(r, "applies_large")?,
-            applies_capacity: <Last>::read(r, "applies_capacity")?,
+            replica,
+            highest_revision,
+            unreachable,
             can_share: <Last>::read(r, "can_share")?,
             sessions: <Last<Sessions>>::read(r, "sessions")?,
             accepts_stale: <Last>::read(r, "accepts_stale")?,
@@ -161,7 +159,7 @@ impl Hints {
         encode_with(question, self)
     }
 
-    /// Decodes a question and its hints, which are empty if an earlier release sent it.
+    /// Decodes a question and its hints, which may be absent.
     ///
     /// # Errors
     /// If the bytes are not a question.
@@ -216,11 +214,11 @@ mod tests {
             wait_ms: 5,
         };
         let bytes = hints.after(&question);
-        assert_eq!(bytes[..], [8, 3, 9, 5, 3, 9, 12, 0xa1, b'a']);
+        assert_eq!(bytes[..], [8, 3, 9, 5, 3, 9, 12, 0xa1, b'a', 0xc3, 0xc3]);
         assert_eq!(Question::decode(&bytes).as_ref(), Ok(&question));
         assert_eq!(Hints::split(&bytes), Ok((question.clone(), hints.clone())));
         let hints = Hints {
-            applies_large: true,
+            can_share: true,
             ..hints
         };
         assert_eq!(
@@ -243,7 +241,7 @@ mod tests {
         assert_eq!(relayed(&bytes), None);
         assert!(
             Question::decode(&relay(&bytes)).is_err(),
-            "an older leader must reject a relayed question"
+            "a relayed question must differ from a direct one"
         );
 
         let assurance = Assurance {

@@ -18,7 +18,7 @@ use crate::topics::authority::service;
 /// A larger request uses a separate connection, so that renewals and reads do not wait behind it.
 const SMALL_REQUEST_BYTES_MAX: usize = 32 << 10;
 /// The lowest expected share of a busy link to the voters, in bytes per second. Only a paced stream
-/// shows whether a request is moving, and voters of earlier releases have none.
+/// shows whether a request is moving.
 const BANDWIDTH_MIN: u32 = 40_000;
 /// The time from a renewal to its copy. A queue that overflows drops packets for seconds, so the copy
 /// is as late as a round trip of 3 s allows within a renewal's 5 s.
@@ -94,7 +94,7 @@ impl Node {
                     callers.publish_unordered(proposals).await;
                 }
                 Some(Action::Fail(proposals, error)) => {
-                    callers.fail(proposals, &self.layer_error(error));
+                    callers.fail(proposals, &CommandError::Typed(error));
                 }
             }
         }

@@ -57,8 +57,7 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
             due = due.min(send_by(&proposal));
             bytes += size(&proposal);
             messages += proposal.item.payloads.len();
-            // Voters on earlier versions reject commands, so do not batch ordinary messages with
-            // them.
+            // A leader may refuse commands while it accepts messages, so they travel apart.
             let differs = is_command(&proposal) != is_command(&batch[0]);
             if bytes > BATCH_BYTES_MAX || messages > BATCH_MESSAGES_MAX || differs {
                 backlog.push_front((sender, card, proposal));
@@ -211,7 +210,7 @@ impl Client {
                 }));
                 continue;
             };
-            caller.end(Err(node.layer_error(Error::in_doubt(problem))));
+            caller.end(Err(CommandError::Typed(Error::in_doubt(problem))));
         }
     }
 

@@ -102,15 +102,11 @@ pub enum Action<T> {
 
 /// What a leader has responded to a renewal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Renewal {
-    /// The state of the session at this revision.
-    Reported(u64, Standing),
-    /// A leader of an earlier release has confirmed that the session exists, and was renewed at this
-    /// revision. It is `None` if the leader has extended the lease without its log.
-    Confirmed(Option<u64>),
-    /// A leader of an earlier release has committed the renewal at this revision. Only a replica can
-    /// tell whether the session existed.
-    Committed(u64),
+pub struct Renewal {
+    /// The revision at which the session had this standing.
+    pub revision: u64,
+    /// The state of the session.
+    pub standing: Standing,
 }
 
 /// One member's client of one Raft group.
@@ -273,21 +269,12 @@ impl<T> Proposer<T> {
         let Ok(response) = response else {
             return Vec::new();
         };
-        let count = self.batch.len();
-        let renewals = match SessionReport::in_response(response, count) {
-            Some(SessionReport { revision, sessions }) => sessions
-                .into_iter()
-                .map(|standing| Renewal::Reported(revision, standing))
-                .collect(),
-            None => match thane_wire::wire::decode(response) {
-                Ok((Answer::Busy, true)) => vec![Renewal::Confirmed(None); count],
-                Ok((Answer::Published { firsts, .. }, true)) if firsts.len() == 1 => {
-                    let last = firsts[0].saturating_add(count.saturating_sub(1) as u64);
-                    vec![Renewal::Confirmed(Some(last)); count]
-                }
-                _ => return Vec::new(),
-            },
+        let Some(SessionReport { revision, sessions }) =
+            SessionReport::in_response(response, self.batch.len())
+        else {
+            return Vec::new();
         };
+        let renewals = (sessions.into_iter()).map(|standing| Renewal { revision, standing });
         self.outage = None;
         self.batch.drain(..).zip(renewals).collect()
     }

@@ -108,7 +108,7 @@ impl<'a> Asker<'a> {
                 }
             }
         };
-        Err(self.node.layer_error(in_doubt_if(is_in_doubt, error)))
+        Err(CommandError::Typed(in_doubt_if(is_in_doubt, error)))
     }
 }
 
@@ -116,7 +116,7 @@ impl Node {
     /// Sends one request to the leader of a group.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] with a description of the problem.
+    /// [`CommandError::Typed`] with a description of the problem.
     #[doc(hidden)]
     pub async fn ask_authority(
         &self,
@@ -138,7 +138,7 @@ impl Node {
     }
 
     /// Asks the leader about a session, without renewing it. Returns `None` if the leader cannot be
-    /// reached, or runs an earlier release.
+    /// reached.
     pub(crate) async fn report_on(&self, session: SessionId) -> Option<SessionReport> {
         let card = self.authority().await.ok()??;
         let mut asker = Asker::new(self, 0, &card);
@@ -156,19 +156,19 @@ impl Topic {
     /// Returns immediately for a topic without a total order, which has no such point.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] if the authority is unavailable, the topic does not exist, or this
+    /// [`CommandError::Typed`] if the authority is unavailable, the topic does not exist, or this
     /// member does not receive the messages within 10 s.
     pub async fn catch_up(&self) -> Result<(), CommandError> {
         let names = vec![self.name.to_string()];
         let (_, mut card, mut routes) = self.node.routes(names.clone()).await?;
         if let [Route::None(_)] = routes[..] {
             let loaded = self.node.topics_loaded().await;
-            loaded.map_err(|error| self.node.layer_error(error))?;
+            loaded.map_err(CommandError::Typed)?;
             (_, card, routes) = self.node.routes(names).await?;
         }
         let (topic, shard) = match routes.pop() {
             Some(Route::Ordered { topic, shard, .. }) => (topic, shard),
-            Some(Route::None(why)) => return Err(self.node.unknown_topic(why)),
+            Some(Route::None(why)) => return Err(super::unknown_topic(why)),
             _ => return Ok(()),
         };
         let Some(card) = card else {
@@ -186,11 +186,11 @@ impl Topic {
                     Ok(Answer::Ends(ends)) => break ends.first().copied().unwrap_or(1),
                     Ok(Answer::NoQuorum { reached, voters }) => no_quorum(reached, voters),
                     Ok(_) => Error::unavailable(NO_LEADER),
-                    Err(Failed::Refused(error)) => return Err(self.node.layer_error(error)),
+                    Err(Failed::Refused(error)) => return Err(CommandError::Typed(error)),
                     Err(Failed::Silent { problem, .. }) => Error::unavailable(problem),
                 };
                 if Instant::now() > until {
-                    return Err(self.node.layer_error(error));
+                    return Err(CommandError::Typed(error));
                 }
                 self.node.pause(RETRY_DELAY).await;
             };
@@ -212,9 +212,10 @@ impl Topic {
                 let route = self.node.routes(vec![self.name.to_string()]).await?.2.pop();
                 if !matches!(route, Some(Route::Ordered { topic: current, .. }) if current == topic)
                 {
-                    return Err(self
-                        .node
-                        .unknown_topic(format!("topic {:?} was deleted", self.name)));
+                    return Err(super::unknown_topic(format!(
+                        "topic {:?} was deleted",
+                        self.name
+                    )));
                 }
                 if Instant::now() > until {
                     let disk = notifications
@@ -222,7 +223,7 @@ impl Topic {
                         .as_ref()
                         .map(|it| it.borrow().reason.clone());
                     let name = &self.name;
-                    return Err(self.node.unavailable(
+                    return Err(super::unavailable(
                         match disk.filter(|reason| !reason.is_empty()) {
                             Some(reason) => {
                                 format!(

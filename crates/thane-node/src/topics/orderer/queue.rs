@@ -203,7 +203,7 @@ impl Ticket {
         } = &*self.0;
         node.ensure_running()?;
         if is_restricted.load(Ordering::Relaxed) && write.patience != Patience::Release {
-            return Err(node.layer_error(Error::overloaded(
+            return Err(CommandError::Typed(Error::overloaded(
                 "this member is overloaded: too many writes are waiting for the voters; this one \
                  was not sent, so it is safe to retry",
             )));
@@ -219,7 +219,7 @@ impl Ticket {
             .update(|line, claim| line.fill(claim, write, turn, now));
         filled.map_err(|Overtaken| {
             node.count_dropped_write();
-            node.layer_error(Error::overloaded(
+            CommandError::Typed(Error::overloaded(
                 "this member is overloaded: the write was delayed until later writes had overtaken \
                  it; it was not sent, so it is safe to retry",
             ))

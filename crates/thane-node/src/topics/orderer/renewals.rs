@@ -6,10 +6,10 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use thane_core::CommandError;
 use thane_core::consistent::limits::SESSIONS_MAX;
 use thane_core::consistent::{Command, SessionId};
 use thane_core::topics::settings::Authority;
+use thane_core::{CommandError, Error};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -109,11 +109,11 @@ impl Callers<Reply> for Holders<'_> {
         Ok(self.new_sender())
     }
 
-    /// Only a leader of an earlier release gets here, because every other reports on the sessions.
+    /// A leader reports on the sessions, so a response without a report is malformed.
     async fn commit(&mut self, _sender: Sender, numbered: Vec<(Proposal<Reply>, u64)>) {
-        for (proposal, revision) in numbered {
-            _ = proposal.caller.send(Ok(Renewal::Committed(revision)));
-        }
+        let error = Error::in_doubt("the leader has not reported on the renewed sessions; retry");
+        let proposals = numbered.into_iter().map(|(proposal, _)| proposal);
+        self.fail(proposals.collect(), &CommandError::Typed(error));
     }
 
     async fn publish_unordered(&mut self, _proposals: Vec<Proposal<Reply>>) {

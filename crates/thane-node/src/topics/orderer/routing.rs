@@ -212,7 +212,7 @@ pub(super) async fn route_all(node: Weak<Inner>, mut line: Departures) {
                     later.push(from);
                 }
                 (Some(Route::Ordered { .. }), None) => from.end(Err(handle.no_authority().await)),
-                (Some(Route::None(why)), _) => from.end(Err(handle.unknown_topic(why.clone()))),
+                (Some(Route::None(why)), _) => from.end(Err(super::unknown_topic(why.clone()))),
                 // The topic was replaced. Dropping the reply tells the caller.
                 (Some(Route::Direct) | None, _) => drop(from),
             }

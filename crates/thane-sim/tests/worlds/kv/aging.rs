@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use thane_core::Replay;
 use thane_core::kv::command::Action;
 use thane_core::kv::{NUMBER, Value};
-use thane_core::{Capabilities, Config, Replay};
 use thane_sim::{Crash, Quality, SimRng};
 
 use super::{Cluster, edit, lossy, seeds};
@@ -125,19 +125,6 @@ impl Aging {
             "seed {}: {wrong:#?}",
             self.cluster.world.seed()
         );
-    }
-}
-
-/// Makes the last of four members behave like a release that knows nothing of lineages and resets.
-fn last_is_old(at: usize, config: Config) -> Config {
-    let old = Capabilities::SHORT_PINGS | Capabilities::DIGESTS | Capabilities::REACH_CHECK;
-    if at == 3 {
-        Config {
-            abilities: old,
-            ..config
-        }
-    } else {
-        config
     }
 }
 
@@ -327,24 +314,6 @@ fn a_cluster_that_was_switched_off_and_a_lonely_member_lose_nothing() {
     aging.reunite();
     aging.judge();
     aging.age(20, &[2]);
-    aging.judge();
-}
-
-#[test]
-fn an_earlier_release_can_return_after_weeks() {
-    let mut aging = Aging::of(Cluster::configured(
-        8,
-        Quality::good(),
-        &[true; 4],
-        last_is_old,
-    ));
-    aging.count(3, 1000);
-    aging.age(4, &[2]);
-    aging.cluster.crash(3, Crash::Machine);
-    aging.run(30);
-    aging.age(20, &[2]);
-    aging.reunite();
-    aging.count(3, 5);
     aging.judge();
 }
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use thane_core::kv::command::{Action, Edit};
+use thane_core::kv::command::{Action, Edit, KvCommand};
 use thane_core::topics::authority::{Card, Request};
 use thane_core::topics::command::TopicCommand;
-use thane_core::{Config, Freshness, Replay};
+use thane_core::{Capabilities, Config, Freshness, Replay};
 use thane_sim::check::contents;
 use thane_sim::{Crash, HostId, Quality, World};
 
@@ -37,10 +37,8 @@ fn newcomer(world: &mut World, name: &str) -> HostId {
 }
 
 fn expect_join(world: &mut World, host: HostId) {
-    let command = thane_core::ExtendedInput::ExpectJoin { timeout_ms: 15_000 }.encode();
     world.command(host, |node, now| {
-        node.command_layer(now, thane_core::ExtendedInput::LAYER, &command)
-            .unwrap()
+        node.handle(now, thane_core::Input::ExpectJoin { timeout_ms: 15_000 })
     });
 }
 
@@ -310,6 +308,52 @@ fn members_that_were_all_paused_are_current_again_within_a_second() {
         }
         world.run_for(MINUTE + Duration::from_secs(1));
         assert!(all_current(&world, &hosts), "{members} members");
+    }
+}
+
+/// Starts a member that announces a release before 0.1.4, and has a key.
+fn outdated(world: &mut World, name: &str) -> HostId {
+    let host = world.add_host(Config {
+        kv: true,
+        abilities: Capabilities::CORE.without(Capabilities::SPONSORS),
+        ..Config::lan(name, world.next_addr())
+    });
+    world.start(host);
+    let edits = vec![put("outdated", "value")];
+    let command = KvCommand::Write { now: 1, edits };
+    world.command(host, |node, now| node.command_kv(now, command).unwrap());
+    host
+}
+
+#[test]
+fn an_outdated_member_stays_a_member_and_exchanges_no_keys() {
+    let mut cluster = Cluster::new(0, Quality::good(), &[false; 2]);
+    let hosts = cluster.hosts.clone();
+    let old = outdated(&mut cluster.world, "old");
+    join(&mut cluster.world, old, &hosts);
+    cluster.write(0, vec![put("current", "value")]).unwrap();
+    let world = &mut cluster.world;
+    world.run_for(5 * MINUTE);
+    for host in &hosts {
+        let node = world.node(*host).unwrap();
+        assert_eq!(Vec::from_iter(node.outdated_members()), ["old"]);
+        assert_eq!(world.store(*host).unwrap().len(), 1);
+    }
+    assert!(all_current(world, &hosts));
+    assert!(world.store(old).unwrap().get("current").is_none());
+}
+
+#[test]
+fn newcomers_among_outdated_members_keep_loading() {
+    let mut world: World = World::new(0, Quality::good());
+    let old = ["a", "b", "c"].map(|name| outdated(&mut world, name));
+    let new = ["x", "y"].map(|name| newcomer(&mut world, name));
+    for host in new {
+        join(&mut world, host, &old);
+        world.run_for(2 * MINUTE);
+    }
+    for host in new {
+        assert_eq!(freshness(&world, host), Freshness::Loading);
     }
 }
 

@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::Replay;
 use thane_core::kv::backup::{BackupAnswer, BackupCommand, SavedKey};
 use thane_core::kv::command::Action;
 use thane_core::kv::{Entry, NUMBER, PlantedBug, Value};
-use thane_core::{Config, Replay};
 use thane_sim::check::values;
 use thane_sim::{Crash, Latency, Loss, Quality, Rows, SimRng};
 use thane_wire::wire;
 
-use super::packing::{add_history, last_is_old};
+use super::packing::add_history;
 use super::{Cluster, edit, put, seeds};
 
 const MEMBERS: usize = 5;
@@ -51,10 +51,6 @@ enum Variant {
     Plain,
     /// The counters have thousands of parts with an amount of zero, so everything is packed.
     LongHistory,
-    /// One member writes no ancestors and no resets, and does not identify its parts. The oracle
-    /// excuses only what those are for: an overwritten value or subtotal can show until its removal
-    /// arrives, and no counter is deleted.
-    OlderAgent,
     Faulty(Bug),
 }
 
@@ -117,12 +113,8 @@ fn slow_network() -> Quality {
 
 impl Run {
     fn new(seed: u64, variant: Variant) -> Self {
-        let adjust: fn(usize, Config) -> Config = match variant {
-            Variant::OlderAgent => last_is_old,
-            _ => |_, config| config,
-        };
         let mut run = Self {
-            cluster: Cluster::configured(seed, slow_network(), &[true; MEMBERS], adjust),
+            cluster: Cluster::new(seed, slow_network(), &[true; MEMBERS]),
             rng: SimRng::new(seed, "oracle", 0),
             variant,
             made: BTreeSet::new(),
@@ -180,10 +172,7 @@ impl Run {
     /// Checks what must hold at every moment.
     fn watch(&mut self) -> Result<(), String> {
         for at in 0..MEMBERS {
-            let now = match self.read_all(at) {
-                Err(_) if self.variant == Variant::OlderAgent => continue,
-                now => now?,
-            };
+            let now = self.read_all(at)?;
             let before = self.shown.insert(at, now.clone()).unwrap_or_default();
             if let Some(token) = before
                 .difference(&now)
@@ -202,14 +191,12 @@ impl Run {
                     .difference(&now)
                     .filter(|(key, _)| REGISTERS.contains(key)),
             );
-            if self.variant != Variant::OlderAgent {
-                let ancestors = now.iter().filter_map(|token| self.ancestors.get(token));
-                dropped.extend(
-                    ancestors
-                        .filter(|ancestors| ancestors.len() <= ANCESTORS_MAX)
-                        .flatten(),
-                );
-            }
+            let ancestors = now.iter().filter_map(|token| self.ancestors.get(token));
+            dropped.extend(
+                ancestors
+                    .filter(|ancestors| ancestors.len() <= ANCESTORS_MAX)
+                    .flatten(),
+            );
             if let Some(token) = now.intersection(dropped).next() {
                 return Err(format!("{token:?} has returned on n{at}"));
             }
@@ -336,7 +323,7 @@ impl Run {
         let which = self.rng.below(2);
         let change = match self.rng.below(6) {
             0 => {
-                let is_counter = which == 1 && self.variant != Variant::OlderAgent;
+                let is_counter = which == 1;
                 let key = if is_counter {
                     COUNTERS[0]
                 } else {
@@ -474,12 +461,6 @@ fn every_replica_ends_with_exactly_the_tokens_that_no_client_has_ended() {
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn packed_writers_and_counters_are_just_as_exact() {
     check(Variant::LongHistory, 2);
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "long")]
-fn an_older_agent_loses_nothing_and_brings_nothing_back() {
-    check(Variant::OlderAgent, 10);
 }
 
 #[test]

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::Config;
 use thane_core::kv::backup::{ABSORBED_MAX, BackupCommand};
 use thane_core::kv::command::Action;
 use thane_core::kv::{NUMBER, Value};
-use thane_core::{Capabilities, Config};
 use thane_sim::{Crash, Quality, Rows, SimRng};
 use thane_wire::wire::Writer;
 
@@ -178,42 +178,6 @@ fn a_damaged_block_is_fetched_again_instead_of_deleted() {
     *rows.rfind(|(key, _)| key[0] == b'r').unwrap().1 = Bytes::from_static(&[0xa1, 0xff]);
     start_all(&mut cluster);
     assert_total(&cluster, WRITERS);
-}
-
-/// Makes the third member behave like a release without ancestors, resets and slices.
-pub(super) fn last_is_old(at: usize, config: Config) -> Config {
-    let missing = if at == 2 {
-        Capabilities::KEEPS_WRITERS
-    } else {
-        Capabilities::default()
-    };
-    Config {
-        abilities: config.abilities.without(missing),
-        ..config
-    }
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "long")]
-fn an_earlier_release_gets_every_part_and_can_open_the_rows() {
-    let mut cluster = with_history(6000, last_is_old);
-    start_all(&mut cluster);
-    cluster.cut(&[2]);
-    (0..3).for_each(|at| count(&mut cluster, at).unwrap());
-    cluster.world.run_for(MINUTE);
-    cluster.heal();
-    cluster.settle(3 * MINUTE);
-    assert_total(&cluster, 6003);
-    assert_eq!([0, 1].map(|at| format_version(&mut cluster, at)), [1, 1]);
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "long")]
-fn a_counter_keeps_its_old_limit_while_an_earlier_release_is_a_member() {
-    let mut cluster = with_history(40_960, last_is_old);
-    cluster.restart(2);
-    let error = count(&mut cluster, 0).unwrap_err();
-    assert!(error.contains("maximum of 40960 parts"), "{error}");
 }
 
 #[test]

@@ -46,10 +46,8 @@ fn newcomer(world: &mut World, name: &str) -> HostId {
         ..config
     });
     world.start(host);
-    let command = thane_core::ExtendedInput::ExpectJoin { timeout_ms: 15_000 }.encode();
     world.command(host, |node, now| {
-        node.command_layer(now, thane_core::ExtendedInput::LAYER, &command)
-            .unwrap()
+        node.handle(now, thane_core::Input::ExpectJoin { timeout_ms: 15_000 })
     });
     register(world, host, 1, 10);
     host

@@ -290,35 +290,6 @@ fn a_short_absence_is_reported_exactly_and_a_long_partition_loses_nothing() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn forgetting_waits_for_an_older_release() {
-    let older = Capabilities::SHORT_PINGS | Capabilities::DIGESTS | Capabilities::REACH_CHECK;
-    let mut aging = Aging::new(0, 3, &[("token", "ed25519")]);
-    let mut from = StartAt::Oldest;
-    let mut read = aging.age(LONG, &mut from);
-    let old = aging.add_member(older);
-    let before = aging.publishers(1);
-    read.extend(aging.age(LONG, &mut from));
-    aging.assert_converges();
-    assert_eq!(
-        [aging.publishers(1), aging.publishers(old)],
-        [before + LONG * CHURN; 2]
-    );
-
-    // It returns with all those publishers after the others have forgotten them.
-    aging.cluster.world.crash(aging.host(old), Crash::Process);
-    read.extend(aging.age(LONG, &mut from));
-    assert!(aging.publishers(1) < before + 2 * CHURN);
-    aging.cluster.restart(old);
-    aging.assert_converges();
-    assert_eq!(
-        (gaps(&read), sorted(payloads(&read))),
-        (vec![], sorted(aging.published.clone()))
-    );
-    assert_eq!(gaps(&read_all(&mut aging.cluster, 1, &mut from, 999)), []);
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_topic_with_more_publishers_than_fit_in_a_message_converges_and_goes_quiet() {
     for keep in ["10000", "100"] {
         let mut aging = Aging::new(0, 3, &[("keep", keep)]);

@@ -1,6 +1,5 @@
 //! Fast publishers and slow lines.
 
-use thane_core::Capabilities;
 use thane_core::kv::command::{Action, Edit};
 use thane_sim::{Crash, SimRng};
 
@@ -42,12 +41,8 @@ fn a_member_at_half_the_speed_loses_nothing() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn slow_stalled_and_older_members_hold_up_no_one() {
-    let mut flood = Flood::new(0, 5, |at, config| {
-        if at == 4 {
-            config.abilities = config.abilities.without(Capabilities::FEEDS);
-        }
-    });
+fn slow_and_stalled_members_hold_up_no_one() {
+    let mut flood = Flood::new(0, 5, |_, _| {});
     flood.start(SMALL);
     flood.limit(1, 1_000_000);
     flood.limit(2, 50_000);

@@ -293,10 +293,27 @@ fn input(input: &Input) -> Option<Description<'_>> {
     let notable = |kind, text: String| Some((kind, None, text, false));
     let command = |text: String| notable("command", text);
     let ordinary = |kind, text: String| Some((kind, None, text, true));
-    if let Some(input) = input.extended() {
-        return ordinary("command", input.describe());
-    }
     match input {
+        Input::ExpectJoin { timeout_ms } => {
+            ordinary("command", format!("expect a join within {timeout_ms} ms"))
+        }
+        Input::StreamProgress { stream } => {
+            ordinary("command", format!("stream {} is still sending", stream.0))
+        }
+        Input::AllowCallers { connections } => {
+            ordinary("command", format!("allow {connections} more callers"))
+        }
+        Input::SkipEarlierEvents => ordinary(
+            "command",
+            "skip the events from before the first join".to_owned(),
+        ),
+        Input::RestoreEventLedger { .. } => {
+            ordinary("command", "restore the ledger of user events".to_owned())
+        }
+        Input::Log(command) => ordinary("command", format!("Raft log: {command:?}")),
+        Input::LimitTopicMemory { bytes } => {
+            ordinary("command", format!("limit topics to {bytes} bytes"))
+        }
         Input::Timeout
         | Input::Entropy(_)
         | Input::StreamConnected { .. }

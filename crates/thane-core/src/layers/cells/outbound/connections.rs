@@ -1,13 +1,8 @@
 //! The connections on which calls travel: opening, sharing and closing them, and what that means
 //! for their calls.
-//!
-//! A greeting offers a link. An older release ignores the offer, and then its connection carries a
-//! single call.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-use thane_wire::wire;
 
 use super::session::{Session, Step};
 use super::{Call, Caller, Contact, Delivery, Due, HEDGE, Obstacle, Outbound, Placed, Round};
@@ -19,7 +14,7 @@ use crate::layers::cells::link::{
     Frame, Link, Opening, RoundTrip, SILENCE_MAX, Violation, encode_frames, first_sequence,
 };
 use crate::layers::cells::messages::{CallError, Intent, Message, Request};
-use crate::layers::cells::{CELLS_MAX, Cells, STREAMS_MAX};
+use crate::layers::cells::{Cells, STREAMS_MAX};
 use crate::membership::cell::is_name;
 use crate::trust::grant::Role;
 use crate::util::time::Time;
@@ -33,8 +28,7 @@ const GREETING_MAX: Duration = Duration::from_secs(30);
 /// No connection is opened once this many streams are in use. The remaining streams are left for
 /// anti-entropy.
 const CONNECTIONS_MAX: usize = STREAMS_MAX - 32;
-/// Maximum number of connections to gateways. An older gateway needs two streams for each
-/// connection.
+/// Maximum number of connections to gateways. A gateway needs streams for its other members too.
 const RELAYED_MAX: usize = STREAMS_MAX / 5;
 
 #[derive(Debug)]
@@ -54,7 +48,6 @@ enum State {
         offer: u64,
         extension: Option<Duration>,
     },
-    Single(Option<Caller>),
     Linked(Box<Session>),
 }
 
@@ -97,14 +90,14 @@ impl Outbound {
     fn session(&self, stream: StreamId) -> Option<&Session> {
         match &self.connections.get(&stream)?.state {
             State::Linked(session) => Some(session),
-            _ => None,
+            State::Greeting { .. } => None,
         }
     }
 
     fn session_mut(&mut self, stream: StreamId) -> Option<&mut Session> {
         match &mut self.connections.get_mut(&stream)?.state {
             State::Linked(session) => Some(session),
-            _ => None,
+            State::Greeting { .. } => None,
         }
     }
 
@@ -178,9 +171,7 @@ impl Cells {
         outbound
             .agenda
             .set(Due::Connection(stream), cx.now() + timeout);
-        if !outbound.without_links.contains(&contact.addr) {
-            outbound.shared.insert(contact.clone(), stream);
-        }
+        outbound.shared.insert(contact.clone(), stream);
         let state = State::Greeting {
             since: cx.now(),
             offer,
@@ -239,26 +230,10 @@ impl Cells {
                     Session::new(now, link, RoundTrip::guess(round_trip), timeout_min).into(),
                 );
                 cx.counters().cell_links_opened += 1;
-                self.outbound.without_links.remove(&contact.addr);
                 self.outbound.measured(now, &contact.cell, round_trip);
                 return self.link_is_alive(cx, stream, contact);
             }
-            (&mut State::Greeting { since, .. }, Some(Message::Ready)) => {
-                *state = State::Single(None);
-                self.outbound
-                    .measured(now, &contact.cell, now.since(since) / 2);
-                return self.single_is_ready(cx, stream, &contact);
-            }
             (State::Greeting { .. }, Some(Message::Refused(reason))) => Obstacle::Refusal(reason),
-            (State::Single(_), Some(Message::Pending)) => return,
-            (State::Single(caller), Some(Message::Answer(answer))) => {
-                let caller = caller.take();
-                self.disconnect(cx, stream, &Ending::Orderly);
-                if let Some(caller) = caller {
-                    self.answer_arrived(cx, caller, contact.addr, answer);
-                }
-                return;
-            }
             (State::Linked(_), Some(Message::Frames { sequence, frames })) => {
                 let Err(violation) = self.contact_sent(cx, stream, &contact, sequence, frames)
                 else {
@@ -270,27 +245,6 @@ impl Cells {
             _ => Obstacle::Fault(cx.fault_of(stream), contact.addr),
         };
         self.disconnect(cx, stream, &Ending::Failed(obstacle));
-    }
-
-    /// Gives the stream to one of the waiting calls. Each of the other calls opens a separate
-    /// stream.
-    fn single_is_ready(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, contact: &Contact) {
-        let outbound = &mut self.outbound;
-        cx.set_idle_timeout(stream, Duration::ZERO);
-        outbound.agenda.remove(Due::Connection(stream));
-        outbound.unshare(stream, contact);
-        if outbound.without_links.len() >= CELLS_MAX * HEDGE {
-            outbound.without_links.pop_first();
-        }
-        outbound.without_links.insert(contact.addr);
-        let mut waiters = self.take_waiters(stream).into_iter();
-        match waiters.next() {
-            Some(first) => self.place_waiter(cx, first, stream),
-            None => self.disconnect(cx, stream, &Ending::Orderly),
-        }
-        for caller in waiters {
-            self.update_call(cx, caller, |call, now| call.round.redial(now, contact.addr));
-        }
     }
 
     /// Sends the calls that waited for a sign of life on this link.
@@ -366,44 +320,41 @@ impl Cells {
         call: &mut Call,
         stream: StreamId,
     ) {
-        let Some(connection) = self.outbound.connections.get_mut(&stream) else {
+        let Some(Connection {
+            contact,
+            state: State::Linked(session),
+            ..
+        }) = self.outbound.connections.get_mut(&stream)
+        else {
             return;
         };
         let now = cx.now();
-        let addr = connection.contact.addr;
+        let addr = contact.addr;
         let request = Request {
             retry_for: call.retry_until.since(now),
             ..call.request.clone()
         };
-        let number = if let State::Linked(session) = &mut connection.state {
-            let Delivery {
+        let Delivery {
+            is_repeatable,
+            role,
+            needs_locks_role,
+            ..
+        } = call.delivery;
+        let needs_locks_role = needs_locks_role && cx.own_identity().is_some();
+        // The flag can only follow a role. The highest role has no effect, because the receiver
+        // uses the lower one.
+        let role = role.or(needs_locks_role.then_some(Role::Voter));
+        let number = session.open(
+            caller,
+            Opening {
+                request,
+                members: call.round.members,
                 is_repeatable,
+                credit: 0,
                 role,
                 needs_locks_role,
-                ..
-            } = call.delivery;
-            let needs_locks_role = needs_locks_role && cx.own_identity().is_some();
-            // The flag can only follow a role. The highest role has no effect, because the receiver
-            // uses the lower one.
-            let role = role.or(needs_locks_role.then_some(Role::Voter));
-            session.open(
-                caller,
-                Opening {
-                    request,
-                    members: call.round.members,
-                    is_repeatable,
-                    credit: 0,
-                    role,
-                    needs_locks_role,
-                },
-            )
-        } else {
-            connection.state = State::Single(Some(caller));
-            // This cannot fail: the stream has just delivered a message, and the size was already
-            // checked.
-            _ = cx.answer(stream, &wire::encode(&Message::Request(request)));
-            0
-        };
+            },
+        );
         call.sent = Some(Placed {
             stream,
             number,
@@ -541,7 +492,6 @@ impl Cells {
                 (_, Step::Die) => self.disconnect(cx, stream, &silence),
                 _ => self.disconnect(cx, stream, &Ending::Orderly),
             },
-            State::Single(_) => {}
         }
     }
 
@@ -618,7 +568,6 @@ impl Cells {
         let mut sent = Vec::new();
         match state {
             State::Greeting { .. } => {}
-            State::Single(caller) => sent.extend(caller),
             State::Linked(session) => {
                 for (number, caller) in session.calls() {
                     let is_unsent =

@@ -74,7 +74,7 @@ impl Replica {
             lasts: None,
         };
         let edits: Vec<_> = counters.iter().map(as_edit).collect();
-        self.check(cx, contents, &edits)?;
+        self.check(contents, &edits)?;
         // With a new writer for each command, a machine that is rolled back cannot reuse a dot.
         let writer = CORRECTION_DAY << 48 | self.writer_bits(cx);
         for (number, counter) in (1..).zip(counters) {

@@ -415,74 +415,6 @@ fn node_with(records: Vec<Record>) -> (Node, View) {
     (node, view)
 }
 
-/// Returns the records of a replica that has applied a checkpoint, and a replica of an earlier
-/// release with one more token.
-fn mixed_releases() -> (Vec<Record>, View) {
-    let history = [
-        token("a", 1, None),
-        token("b", 1, Some(2)),
-        token("c", 2, Some(3)),
-    ];
-    let current = replica(20, &history);
-    let older = replica(20, &history);
-    // The earlier release stores a checkpoint without applying it.
-    for record in checkpoint(&current, Scope::Tokens, 10) {
-        older.write().store(record);
-    }
-    older.write().insert(token("new", 20, None));
-    (current.keys_and_records().1, older)
-}
-
-#[test]
-fn an_older_initiator_delivers_its_history_only_once() {
-    let (records, older) = mixed_releases();
-    let (mut node, view) = node_with(records);
-    let mut count_requests = || {
-        let (mut session, first) = Session::begin(&older);
-        let mut next = Some(first);
-        let mut count = 0;
-        while let Some(request) = next {
-            // The earlier release applies only checkpoints with a list.
-            let request = match wire::decode(&request).unwrap() {
-                Request::Sums { first, sums, .. } => Request::Sums {
-                    first,
-                    sums,
-                    forgets: Forgetting::ByList,
-                },
-                other => other,
-            };
-            let serve = OperatorCommand::Serve {
-                request: wire::encode(&request).into(),
-            }
-            .encode();
-            let answer = wire::decode(&node.command_layer(Time::ZERO, NUMBER, &serve).unwrap());
-            let Ok(command::OperatorAnswer::Response(response)) = answer else {
-                panic!("{answer:?}")
-            };
-            next = session.step(&older, &response).unwrap().request;
-            count += 1;
-        }
-        count
-    };
-    assert_eq!([count_requests(), count_requests()], [3, 1]);
-    assert_eq!(held(&view), [token("a", 1, None), token("new", 20, None)]);
-    node.handle_timeout(Time::ZERO + std::time::Duration::from_hours(25));
-    assert!(view.read().history.is_none());
-}
-
-#[test]
-fn the_history_of_an_older_responder_is_fetched_only_once() {
-    let (records, older) = mixed_releases();
-    let view = view_of(records);
-    assert!(view.write().begin_history());
-    for _ in 0..2 {
-        let session = reconcile(&view, &older, |_| ());
-        assert!(session.is_complete() && session.is_peer_older());
-        assert_eq!(view.status().rejected_forgotten, 2);
-    }
-    assert_eq!(held(&view), [token("a", 1, None), token("new", 20, None)]);
-}
-
 /// These bytes are on disks, in backups and on the wire, so they must never change.
 #[test]
 fn the_format_of_checkpoints_is_unchanged() {
@@ -506,17 +438,17 @@ fn the_format_of_checkpoints_is_unchanged() {
         wire::encode(&Message::Compare(summary)),
         wire::encode(&Request::Digest {
             digest: [7; 16],
-            forgets: Forgetting::ByList,
+            forgets: Forgets,
         }),
         wire::encode(&Request::Sums {
             first: 255,
             sums: vec![[7; 16]],
-            forgets: Forgetting::ByList,
+            forgets: Forgets,
         }),
         wire::encode(&Response::Digest {
             is_same: false,
             is_current: true,
-            forgets: Forgetting::ByList,
+            forgets: Forgets,
         }),
     ];
     let lines: Vec<_> = encoded.iter().map(|bytes| hex(bytes)).collect();

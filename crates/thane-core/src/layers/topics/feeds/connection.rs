@@ -242,7 +242,7 @@ impl Feeds {
 
     fn accept(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, by: Arc<str>, sequence: u64) {
         let accepted = self.accepted().count();
-        if accepted < CONNECTIONS_MAX && cx.is_live(&by) && !cx.is_impersonation(&by) {
+        if accepted < CONNECTIONS_MAX && cx.is_live(&by) && !cx.refuses_sender(&by) {
             cx.set_idle_timeout(stream, SILENCE_MAX);
             self.invitation_accepted(cx, &by);
             self.connections.insert(

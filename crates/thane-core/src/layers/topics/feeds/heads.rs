@@ -9,12 +9,10 @@ use super::{Candidate, Feeds, FlowId, Head, Offerer, TICK, log_of};
 use crate::layer::LayerContext;
 use crate::layers::topics::batch::MessageBatch;
 use crate::layers::topics::gossip::rumor;
-use crate::layers::topics::limits::OURS_MAX;
 use crate::layers::topics::log::{Log, cost};
 use crate::layers::topics::messages::{DO_NOT_FORWARD, MessageRange, Part};
 use crate::layers::topics::settings::Start;
 use crate::layers::topics::{OFFER_THRESHOLD_BYTES, Topics, anti_entropy, send_parts};
-use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
 
 /// This many batches make a topic busy, if no pause between them is longer than [`BURST_GAP`]. At a
@@ -89,8 +87,7 @@ impl Announcements {
 /// The other live members that have topics.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Peers {
-    pub(super) with_feeds: usize,
-    has_older: bool,
+    count: usize,
     counted_at: Time,
 }
 
@@ -99,27 +96,17 @@ impl Feeds {
         self.peers = None;
     }
 
-    pub(super) fn count_peers(&mut self, cx: &LayerContext<'_>) -> Peers {
+    pub(super) fn count_peers(&mut self, cx: &LayerContext<'_>) -> usize {
         self.peers
             .take_if(|peers| cx.now().since(peers.counted_at) >= PEERS_AGE_MAX);
-        *self.peers.get_or_insert_with(|| {
-            let with_feeds = cx
-                .peers()
-                .filter(|peer| peer.abilities.has(Capabilities::FEEDS))
-                .count();
-            Peers {
-                with_feeds: if cx.config().abilities.has(Capabilities::FEEDS) {
-                    with_feeds
-                } else {
-                    0
-                },
-                has_older: with_feeds < cx.peers().count(),
-                counted_at: cx.now(),
-            }
-        })
+        let peers = self.peers.get_or_insert_with(|| Peers {
+            count: cx.peers().count(),
+            counted_at: cx.now(),
+        });
+        peers.count
     }
 
-    /// Whether feeds alone carry a flow's batches from this member to all peers that have feeds.
+    /// Whether feeds alone carry a flow's batches from this member to all peers.
     /// Until a publisher has a follower, nothing shows that its peers can connect to it.
     pub(crate) fn replace_rumors(&self, id: &FlowId) -> bool {
         self.flows.get(id).is_some_and(|flow| {
@@ -159,7 +146,7 @@ impl Topics {
         let is_in_burst = if is_own { topic.burst.add(now) } else { false };
         let is_busy = is_in_burst && is_automatic;
         let outgrows_gossip = is_own && (is_busy || is_large);
-        let needs_feed = outgrows_gossip && self.feeds.count_peers(cx).with_feeds > 0;
+        let needs_feed = outgrows_gossip && self.feeds.count_peers(cx) > 0;
 
         if (needs_feed || self.feeds.flows.contains_key(&id))
             && let Some(flow) = self.feeds.activate(&id, now)
@@ -177,8 +164,7 @@ impl Topics {
         }
 
         let is_fed = by.is_none() && batch.age == 0 && self.feeds.source_of(&id).is_some();
-        let mut rumor = rumor(batch);
-        let mut hops = if is_fed && hops == DO_NOT_FORWARD {
+        let hops = if is_fed && hops == DO_NOT_FORWARD {
             1
         } else {
             hops
@@ -186,16 +172,11 @@ impl Topics {
         // The offers of a large batch would invite every member at once.
         let is_invited = is_large && needs_feed && is_automatic && cx.requires_identities();
         if by.is_none() && (is_invited || self.feeds.replace_rumors(&id)) {
-            // Older members must not hold up the publisher. Comparisons supply what they miss.
-            if !self.feeds.count_peers(cx).has_older || self.rumors.len() >= OURS_MAX {
-                return None;
-            }
-            rumor.body.is_for_older_members = true;
-            hops = hops.max(1);
+            return None;
         }
         if hops != DO_NOT_FORWARD {
             self.rumors
-                .begin(cx, rumor, topic.rule(batch.whole.len()), by, hops);
+                .begin(cx, rumor(batch), topic.rule(batch.whole.len()), by, hops);
         }
         Some(())
     }
@@ -270,7 +251,7 @@ impl Topics {
         let targets = if has_own {
             self.feeds.choose_invitees(cx, count)
         } else {
-            cx.choose_capable(count, Capabilities::FEEDS)
+            cx.choose_reachable(count)
         };
         for target in targets {
             send_parts(cx, &target, &heads);

@@ -10,7 +10,6 @@ use std::time::Duration;
 use super::Feeds;
 use super::serve::{FOLLOWERS_MAX, RELAY_SILENCE_MAX};
 use crate::layer::LayerContext;
-use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
 
 /// This many prompt handshakes prove a line fast. A router's burst allowance can let the first one pass.
@@ -46,7 +45,7 @@ impl Feeds {
             self.invitations.prompt = 0;
         }
         if !is_spared && (!cx.requires_identities() || self.invitations.prompt >= PROMPT_MIN) {
-            return cx.choose_capable(count, Capabilities::FEEDS);
+            return cx.choose_reachable(count);
         }
 
         let is_responsive = |heard_at: Time| now.since(heard_at) < RELAY_SILENCE_MAX;
@@ -107,8 +106,7 @@ impl Invitations {
         }
         // A voter is the least likely to have a slow line itself.
         let relay = cx.is_spared().then(|| cx.choose_relay()).flatten();
-        let relay = relay.filter(|name| cx.is_capable(name, Capabilities::FEEDS));
-        let others = cx.choose_capable(FOLLOWERS_MAX, Capabilities::FEEDS);
+        let others = cx.choose_reachable(FOLLOWERS_MAX);
         for name in relay.into_iter().chain(others) {
             let is_invited = self.pending.iter().any(|(invited, _)| *invited == name);
             if self.pending.len() < limit && !is_invited && !connected.contains(&name) {

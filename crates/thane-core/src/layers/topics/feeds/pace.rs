@@ -241,7 +241,7 @@ impl Feeds {
     }
 
     pub(super) fn slowest(&mut self, cx: &LayerContext<'_>, id: &FlowId) -> Option<Slowest> {
-        let peers = self.count_peers(cx).with_feeds;
+        let peers = self.count_peers(cx);
         let followers = self.awaited_followers(cx, id);
         let flow = self.flows.get(id)?;
         let grace = if flow.is_own && flow.followers.is_empty() {

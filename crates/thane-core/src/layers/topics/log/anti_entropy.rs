@@ -8,7 +8,6 @@ use thane_wire::CollectExt;
 
 use super::{GapReason, Log};
 use crate::layers::topics::batch::{MessageBatch, Sender};
-use crate::layers::topics::forgetting::Compared;
 use crate::layers::topics::limits::{GAPS_MAX, SENDERS_MAX, TURN_BYTES_MAX};
 use crate::util::digest::mix;
 use crate::util::interval_set::IntervalSet;
@@ -56,23 +55,15 @@ fn by_sender(known: &[KnownMessages]) -> BTreeMap<&Sender, &IntervalSet> {
 }
 
 impl Log {
-    /// A digest of all sequence numbers that are known here. In era 0, it does not depend on
-    /// `compared`.
-    pub(crate) fn digest(&self, compared: Compared) -> u64 {
-        let era = |era: u32| {
-            if compared == Compared::LiveState {
-                u64::from(era)
-            } else {
-                0
-            }
-        };
+    /// A digest of all sequence numbers that are known here.
+    pub(crate) fn digest(&self) -> u64 {
         self.shared()
             .map(|(sender, publisher)| {
                 let ranges = publisher.known.ranges().iter();
-                let start = sender.digest() ^ era(publisher.era);
+                let start = sender.digest() ^ u64::from(publisher.era);
                 ranges.fold(start, |sum, range| mix(mix(sum ^ range.start) ^ range.end))
             })
-            .fold(era(self.era()), u64::wrapping_add)
+            .fold(u64::from(self.era()), u64::wrapping_add)
     }
 
     /// Chooses a slice that fits in a message next to a full load of batches.

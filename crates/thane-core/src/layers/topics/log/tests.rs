@@ -6,7 +6,6 @@ use thane_wire::Keyring;
 use super::*;
 use crate::layer::rows::Changes;
 use crate::layers::topics::batch::{BatchId, Content, Proof};
-use crate::layers::topics::forgetting::Compared;
 use crate::layers::topics::limits::{FRUITLESS_GAP, FRUITLESS_MAX};
 use crate::layers::topics::settings::Token;
 
@@ -386,10 +385,7 @@ fn members_determine_which_messages_each_is_missing() {
             theirs.insert(&batch, Time::ZERO);
         }
     }
-    assert_ne!(
-        ours.digest(Compared::LiveState),
-        theirs.digest(Compared::LiveState)
-    );
+    assert_ne!(ours.digest(), theirs.digest());
     assert_eq!(
         ours.compare(&theirs.known(Slice::WHOLE), Time::ZERO),
         [(sender("a"), 3..4)]
@@ -400,10 +396,7 @@ fn members_determine_which_messages_each_is_missing() {
     for batch in ours.missing_from(&theirs.known(Slice::WHOLE), Slice::WHOLE) {
         theirs.insert(&batch, Time::ZERO);
     }
-    assert_eq!(
-        ours.digest(Compared::LiveState),
-        theirs.digest(Compared::LiveState)
-    );
+    assert_eq!(ours.digest(), theirs.digest());
     assert_eq!(told(&theirs).len(), 6);
 }
 
@@ -443,10 +436,7 @@ fn trimmed_history_is_a_gap_for_a_returning_member_but_not_for_a_new_one() {
             log.insert(&batch, Time::ZERO);
         }
         assert_eq!(told(log), expected);
-        assert_eq!(
-            log.digest(Compared::LiveState),
-            old.digest(Compared::LiveState)
-        );
+        assert_eq!(log.digest(), old.digest());
     }
 }
 

@@ -121,7 +121,7 @@ impl Node {
         (ledger.since(version), ledger.version())
     }
 
-    /// See [`ExtendedInput::RestoreEventLedger`](crate::ExtendedInput::RestoreEventLedger).
+    /// See [`Input::RestoreEventLedger`](crate::Input::RestoreEventLedger).
     pub(crate) fn restore_event_ledger(&mut self, text: &str) {
         let ledger = Ledger::from_text(text);
         if !ledger.is_empty() {

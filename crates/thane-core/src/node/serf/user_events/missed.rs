@@ -170,7 +170,7 @@ impl Missed {
             let text = || {
                 format!(
                     "may have missed user events (up to {explained}); they probably arrived through \
-                     a member that runs Serf or an earlier release, and so could not be identified"
+                     a member that runs Serf, and so could not be identified"
                 )
             };
             let kind = "user_events_unidentified";

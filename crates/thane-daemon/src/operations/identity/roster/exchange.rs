@@ -68,7 +68,7 @@ impl Roster {
                 TIMEOUT,
             );
             let response = match call.await {
-                // An earlier release has no roster to copy.
+                // An embedded node has no roster to copy.
                 Err(CallError::NoService(_)) => break,
                 response => response?,
             };

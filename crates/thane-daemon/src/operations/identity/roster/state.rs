@@ -41,7 +41,7 @@ pub(super) struct Request {
 
 pub(super) struct Page {
     members: Vec<Admitted>,
-    /// Whether the sender has finished its own first copy. Earlier releases do not say.
+    /// Whether the sender has finished its own first copy.
     is_settled: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Translates a write transaction into steps for the replicated state machine, and translates the
 //! outcome back.
 //!
-//! The state machine has no `get-or-empty`, and adding it would break replicas on earlier releases.
+//! The state machine has no `get-or-empty`, and adding it would break replicas of 0.1.4.
 //! The plan therefore predicts whether the key will exist, and either reads it or checks that it is
 //! missing. If a prediction is wrong, the whole transaction is rejected and then retried.
 

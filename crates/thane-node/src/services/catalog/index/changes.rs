@@ -89,35 +89,25 @@ impl Index {
                 owner,
                 id,
                 record: bytes,
-            } => {
-                match (RecordId::decode(&id), Record::decode(&bytes)) {
-                    (Some(id), Ok(_)) if Record::is_copy(&bytes) && !id.node.is_empty() => {
-                        self.external.set_copy(&owner, &id, Some(digest(&bytes)));
-                        touched.needs_upkeep = true;
-                        // An upgraded member replaces its original record with a copy, so remove
-                        // the original.
-                        self.record_removed(owner, &id, touched);
-                    }
-                    (Some(id), Ok(record)) => {
-                        touched.needs_upkeep |= self.external.set_copy(&owner, &id, None);
-                        match self.without_deregistered(&owner, &id, record) {
-                            Some(record) => self.record_written(owner, id, record, touched),
-                            None => self.record_removed(owner, &id, touched),
-                        }
-                    }
-                    (_, read) => {
-                        let why = read
-                            .err()
-                            .map_or("its name is malformed".to_owned(), |error| {
-                                error.to_string()
-                            });
-                        tracing::warn!(target: "thane::serf", kind = "service_record_malformed", "skipped a service of {owner}: {why}");
-                    }
+            } => match (RecordId::decode(&id), Record::decode(&bytes)) {
+                (Some(id), Ok(_)) if Record::is_copy(&bytes) && !id.node.is_empty() => {
+                    self.record_removed(owner, &id, touched);
                 }
-            }
+                (Some(id), Ok(record)) => match self.without_deregistered(&owner, &id, record) {
+                    Some(record) => self.record_written(owner, id, record, touched),
+                    None => self.record_removed(owner, &id, touched),
+                },
+                (_, read) => {
+                    let why = read
+                        .err()
+                        .map_or("its name is malformed".to_owned(), |error| {
+                            error.to_string()
+                        });
+                    tracing::warn!(target: "thane::serf", kind = "service_record_malformed", "skipped a service of {owner}: {why}");
+                }
+            },
             Change::Removed { owner, id } => {
                 if let Some(id) = RecordId::decode(&id) {
-                    touched.needs_upkeep |= self.external.set_copy(&owner, &id, None);
                     self.record_removed(owner, &id, touched);
                 }
             }
@@ -477,8 +467,6 @@ impl Index {
 
     fn forget_owner(&mut self, owner: &Arc<str>, touched: &mut Touched) {
         self.failed.remove(owner);
-        self.external.forget_copies(owner);
-        touched.needs_upkeep = true;
         let keys: Vec<_> = self
             .nodes
             .keys()

@@ -191,7 +191,7 @@ impl Index {
     }
 
     /// A hash of the fields that only external nodes have. It is 0 if they are absent, so that
-    /// indexes stay compatible with earlier releases.
+    /// indexes stay compatible with 0.1.4.
     pub(super) fn digest_of_details(&self, (name, owner): &NodeKey) -> u64 {
         let node = (**owner == *CLUSTER)
             .then(|| self.external.node(name))

@@ -210,8 +210,20 @@ impl StandIn {
             }
         }
         match standing {
-            Some((_, Renewal::Reported(_, Standing::Ended))) => Ok(false),
-            Some((_, Renewal::Reported(_, Standing::Live(_)))) => Ok(true),
+            Some((
+                _,
+                Renewal {
+                    standing: Standing::Ended,
+                    ..
+                },
+            )) => Ok(false),
+            Some((
+                _,
+                Renewal {
+                    standing: Standing::Live(_),
+                    ..
+                },
+            )) => Ok(true),
             _ => bail!("the session was not renewed"),
         }
     }

@@ -1,7 +1,6 @@
-//! Classifies the errors of Serf and of earlier Thane releases, which arrive as bare text.
+//! Classifies the errors that arrive as bare text: Serf's, and the few that Thane sends without a kind.
 //!
 //! This is the only file that derives meaning from the text of another member's or agent's error.
-//! Earlier releases search for the same fragments, so a reworded message must keep its fragment.
 
 use self::Fragment::{End, Item, Start};
 use crate::rpc::error_text;
@@ -42,10 +41,6 @@ const CODES: &[(Fragment, ErrorCode)] = &[
         Start(error_text::UNSUPPORTED_COMMAND),
         ErrorCode::UnsupportedCommand,
     ),
-    (Start("no cell is named"), ErrorCode::UnknownCell),
-    (Start("no member is named"), ErrorCode::UnknownMember),
-    (Start("there is no topic"), ErrorCode::UnknownTopic),
-    (Start("there is no session"), ErrorCode::UnknownSession),
     (Start("user event exceeds"), ErrorCode::EventTooLarge),
     (
         Start("encoded user event exceeds"),
@@ -75,34 +70,10 @@ const CODES: &[(Fragment, ErrorCode)] = &[
     (Item("Failed to join"), ErrorCode::JoinFailed),
     (Item("Failed to resolve"), ErrorCode::JoinFailed),
     (End("nodes reported success"), ErrorCode::KeyringIncomplete),
-    (
-        End("is no cursor: take one that subscribing has shown"),
-        ErrorCode::InvalidCursor,
-    ),
-    (
-        End("is no cursor: take one that subscribing has shown, as v1.7.3.9"),
-        ErrorCode::InvalidCursor,
-    ),
-    (
-        End("is no cursor: take the whole of one that subscribing has shown"),
-        ErrorCode::InvalidCursor,
-    ),
 ];
 
 const KINDS: &[(Fragment, ErrorKind)] = &[
     (Start(error_text::INVALID_AUTH_TOKEN), ErrorKind::Denied),
-    (
-        Start("nobody knows any more whether the messages were published"),
-        ErrorKind::InDoubt,
-    ),
-    (
-        End("the messages may be published all the same"),
-        ErrorKind::InDoubt,
-    ),
-    (
-        End("was not sent; try again, and send them more slowly"),
-        ErrorKind::Overloaded,
-    ),
     (Start("no quorum: "), ErrorKind::Unavailable),
 ];
 
@@ -122,15 +93,8 @@ pub fn agent_error(message: &str) -> Error {
 /// Classifies a voter's refusal that has no kind. [`ErrorKind::Disabled`] means that the voter does
 /// not support the request.
 pub fn voter_refusal(message: &str) -> Error {
-    let kind = if message.ends_with("the authority has no answer to this")
-        || message.ends_with(&UNKNOWN.to_string())
-    {
+    let kind = if message.ends_with(&UNKNOWN.to_string()) {
         ErrorKind::Disabled
-    } else if message.ends_with(" is no voter") {
-        ErrorKind::NotFound
-    } else if message.ends_with(" is a voter already") || message.ends_with("add another one first")
-    {
-        ErrorKind::Conflict
     } else {
         ErrorKind::Unavailable
     };
@@ -142,17 +106,12 @@ pub fn is_empty_keyring(message: &str) -> bool {
     message == "Keyring is empty (encryption not enabled)"
 }
 
-/// Whether an agent's release cannot delete keys by prefix.
-pub fn lacks_delete_tree(message: &str) -> bool {
-    message.starts_with(r#"unknown action "delete-tree" for "#)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn messages_of_serf_and_of_earlier_agents_are_classified() {
+    fn messages_without_a_kind_are_classified() {
         use ErrorCode::*;
         use ErrorKind::*;
         for (message, kind, code) in [
@@ -172,17 +131,7 @@ mod tests {
                 Conflict,
                 Some(KeyringIncomplete),
             ),
-            (
-                "there is no session 0f; it may have ended",
-                NotFound,
-                Some(UnknownSession),
-            ),
             ("no quorum: 1 of 3 voters reachable", Unavailable, None),
-            (
-                "no quorum: 1 of 3 voters reachable; the messages may be published all the same",
-                InDoubt,
-                None,
-            ),
             ("something new", Internal, None),
         ] {
             let error = agent_error(message);
@@ -213,11 +162,9 @@ mod tests {
     }
 
     #[test]
-    fn refusals_of_earlier_voters_are_classified() {
+    fn refusals_without_a_kind_are_classified() {
         for (message, kind) in [
             (UNKNOWN.to_string().as_str(), ErrorKind::Disabled),
-            ("d is no voter", ErrorKind::NotFound),
-            ("a is a voter already", ErrorKind::Conflict),
             (
                 "another change of the voters is not done yet; try again",
                 ErrorKind::Unavailable,

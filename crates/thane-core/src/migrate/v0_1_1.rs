@@ -22,7 +22,6 @@ use crate::layers::kv::limits::KEY_BYTES_MAX;
 use crate::layers::kv::messages::{Message, Part, WriteRef};
 use crate::layers::kv::replica::Replica;
 use crate::layers::kv::write::{Dot, Write};
-use crate::membership::capabilities::Capabilities;
 use crate::util::digest::mix;
 use crate::util::interval_set::NUMBER_MAX;
 
@@ -135,8 +134,6 @@ impl Horizons {
 pub(crate) struct Legacy {
     /// The horizons behind which this replica's version vector may be missing writers.
     pub(crate) horizons: Horizons,
-    /// The horizons that peers have reported.
-    reported: Horizons,
     /// Writes that this replica dropped while loading, and that are not ambiguous when a peer sends
     /// them again.
     pub(crate) awaited: BTreeSet<Dot>,
@@ -158,11 +155,6 @@ impl Legacy {
             });
         }
     }
-}
-
-/// Returns false for a node that imitates an earlier release, as simulations of mixed clusters do.
-pub(crate) fn keeps_writers(cx: &LayerContext<'_>) -> bool {
-    cx.config().abilities.has(Capabilities::KEEPS_WRITERS)
 }
 
 /// Returns the branches that the sender of a message reports.
@@ -235,22 +227,6 @@ impl Replica {
         })
     }
 
-    /// Sets a write aside if the peer that reports its deletion may only have guessed that from its
-    /// age. Returns whether the write may be removed.
-    pub(crate) fn preserve_if_ambiguous(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        contents: &mut Contents,
-        key: &str,
-        write: &Write,
-    ) -> bool {
-        let may_be_a_guess = self.legacy.reported.covers(write.stamp)
-            && cx
-                .peers()
-                .any(|peer| peer.abilities.has(Capabilities::FORGETS));
-        !may_be_a_guess || self.set_aside(cx, contents, key, write, None).is_some()
-    }
-
     /// If `write` is a fold, keeps only the larger of it and the present fold of its branch,
     /// because a later fold contains every earlier one. Returns false if `write` loses.
     pub(crate) fn admit_fold(&mut self, contents: &mut Contents, key: &str, write: &Write) -> bool {
@@ -293,7 +269,6 @@ impl Replica {
         parts: &[Part],
     ) {
         let branches = reported_branches(parts);
-        self.legacy.reported.merge(&branches);
         let may_be_folded = |Stamp { branch, time }| {
             let due = time.saturating_add(RETENTION - DAY);
             branches

@@ -1,0 +1,7 @@
+//! Code that reads and converts the data of earlier releases.
+//!
+//! Each file is named after the last release that wrote such data.
+
+pub(crate) mod v0_1_0;
+#[cfg(feature = "layers")]
+pub(crate) mod v0_1_1;

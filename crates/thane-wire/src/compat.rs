@@ -1,3 +1,0 @@
-//! Code that serves only Serf and earlier releases.
-
-pub mod legacy_errors;
