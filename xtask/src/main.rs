@@ -95,7 +95,8 @@ Usage: cargo xtask TASK [OPTIONS]
   upgrade [plain|init] --from PATH
            Upgrades a plain cluster and one from `thane init`, with restarts, kills and changes of leader, while clients write
            through every member. Fails if an acknowledged write is lost or a workload stalls. The logs stay in target/upgrade.
-             --from PATH         the binary of the earlier release, 0.1.1 or later
+             --from PATH         the binary of the last release
+             --refused           instead check that the binary, of 0.1.1 to 0.1.3, is refused as a voter and as a member
              --program PATH      upgrade to this binary instead of the debug build
              --plant KIND        delete acknowledged data, so that the task must fail: causal, busy or ordered (topics),
                                  kv, consistent, counter, services or locks

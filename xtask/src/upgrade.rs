@@ -11,6 +11,7 @@ mod load;
     reason = "a dependency on its crate would make every task wait for tokio to compile"
 )]
 mod loopback;
+mod outdated;
 mod workload;
 
 use self::{
@@ -37,6 +38,14 @@ const STEPS: &[Step<Options>] = &[
     ("recovery", upgrade_after_recovery),
 ];
 
+/// The steps for a release that is too old for a rolling upgrade.
+const REFUSALS: &[Step<Options>] = &[
+    ("plain", |it| {
+        outdated::refuse(&it.old, &it.new, Setup::Plain)
+    }),
+    ("init", |it| outdated::refuse(&it.old, &it.new, Setup::Init)),
+];
+
 struct Options {
     old: PathBuf,
     new: PathBuf,
@@ -50,7 +59,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         "" => None,
         name => Some(Workload::named(name)?),
     };
-    let steps = steps::select(STEPS, arguments)?;
+    let is_refused = arguments.flag("--refused");
+    let steps = steps::select(if is_refused { REFUSALS } else { STEPS }, arguments)?;
 
     ensure!(
         !old.is_empty(),

@@ -69,6 +69,14 @@ impl Cluster {
 
     /// Starts these members, and waits until the whole cluster is ready.
     pub(super) fn start(&mut self, members: &str, program: &Path) -> Result<()> {
+        self.spawn(members, program)?;
+        for client in self.running() {
+            eventually(|| client.call("GET thane/ready"))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn spawn(&mut self, members: &str, program: &Path) -> Result<()> {
         for member in members.chars() {
             let ip = self.client(member).ip;
             let common = format!(
@@ -91,9 +99,6 @@ impl Cluster {
                 .stderr(log)
                 .spawn()?;
             self.agents.insert(member, Killed(agent));
-        }
-        for client in self.running() {
-            eventually(|| client.call("GET thane/ready"))?;
         }
         Ok(())
     }
