@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use thane_services::definition::{CheckSpec, files, request};
+use thane_services::definition::{CheckDefinition, files, request};
 use thane_services::document::{self, Format};
 
 pub(crate) fn definition_hcl(data: &[u8]) {
@@ -12,7 +12,7 @@ pub(crate) fn definition_hcl(data: &[u8]) {
     let Ok(tree) = document::parse(text, Format::Hcl) else {
         return;
     };
-    match files::read_specs("a.hcl", text, &tree, Format::Hcl) {
+    match files::read("a.hcl", text, &tree, Format::Hcl) {
         Ok(found) => {
             for service in &found.services {
                 assert!(!service.definition.service.id.is_empty());
@@ -30,11 +30,11 @@ pub(crate) fn definition_hcl(data: &[u8]) {
 }
 
 pub(crate) fn definition_request(data: &[u8]) {
-    if let Ok(defined) = request::service_spec(data) {
+    if let Ok(defined) = request::service(data) {
         assert!(!defined.service.id.is_empty());
         defined.checks.iter().for_each(makes_sense);
     }
-    if let Ok(check) = request::check_spec(data) {
+    if let Ok(check) = request::check(data) {
         makes_sense(&check);
     }
     if let Ok(external) = request::external(data) {
@@ -44,11 +44,7 @@ pub(crate) fn definition_request(data: &[u8]) {
     drop(request::report(data));
 }
 
-fn makes_sense(
-    CheckSpec {
-        definition: check, ..
-    }: &CheckSpec,
-) {
+fn makes_sense(check: &CheckDefinition) {
     assert!(
         check.interval >= Duration::from_secs(1) && !check.timeout.is_zero(),
         "{check:?}"

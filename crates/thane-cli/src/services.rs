@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::{Value, json};
 use thane_services::definition::Problem;
-use thane_services::definition::files::read_spec_contents;
+use thane_services::definition::files::read_contents;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::hostport;
 use thane_term::output::{CommandResult, Failure, Output};
@@ -282,7 +282,7 @@ pub fn register(parsed: &Parsed, output: &mut Output) -> CommandResult {
             let text = service.to_string().into_bytes();
             // The agent's error would refer to positions in a generated file that the user has
             // never seen.
-            if let Err(problems) = read_spec_contents(FLAGS_FILE, &text) {
+            if let Err(problems) = read_contents(FLAGS_FILE, &text) {
                 return Err(Failure::new(
                     problems
                         .iter()

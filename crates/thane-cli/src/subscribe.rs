@@ -5,7 +5,6 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use thane::ErrorCode;
 use thane::files::Claim;
 use thane::topics::PortableCursor;
 use thane_api::client::{Client, ConnectError, RpcError};

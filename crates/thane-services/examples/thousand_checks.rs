@@ -103,6 +103,7 @@ fn definition(id: usize, address: &str) -> ServiceDefinition {
         success_before_passing: 1,
         failures_before_critical: 1,
         deregister_after: None,
+        options: thane_services::definition::CheckOptions::default(),
     };
     ServiceDefinition {
         service,

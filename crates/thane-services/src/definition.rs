@@ -8,9 +8,9 @@ pub(crate) mod check;
 mod consul;
 mod decoder;
 pub mod files;
+mod options;
 pub mod request;
 mod service;
-mod spec;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,10 +22,10 @@ pub use thane_config::duration;
 pub(crate) use self::address::validate_tagged_address;
 pub use self::address::{InvalidAddress, validate_address};
 pub use self::consul::SETTINGS as CONSUL_SETTINGS;
-pub use self::files::{Definitions, Located, Problem, Specs, validate};
-pub use self::spec::{CheckOptions, CheckSpec, Protocol, ServiceSpec};
+pub use self::files::{Definitions, Located, Problem, validate};
+pub use self::options::{CheckOptions, Protocol};
 
-/// A service to register. [`ServiceSpec`] also has the options of its checks.
+/// A service to register.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ServiceDefinition {
     /// The service. Its list of checks is empty, because they are derived from `checks`.
@@ -34,7 +34,32 @@ pub struct ServiceDefinition {
     pub checks: Vec<CheckDefinition>,
 }
 
-/// The basic settings of a check. [`CheckSpec`] has all of them.
+impl ServiceDefinition {
+    /// The ID under which the service is registered. It defaults to the name.
+    pub fn id(&self) -> &str {
+        if self.service.id.is_empty() {
+            &self.service.name
+        } else {
+            &self.service.id
+        }
+    }
+
+    /// The IDs under which its checks are registered.
+    pub(crate) fn check_ids(&self) -> Vec<String> {
+        let ids = self
+            .checks
+            .iter()
+            .zip(1..)
+            .map(|(check, number)| match &check.id {
+                Some(id) if !id.is_empty() => id.clone(),
+                _ if self.checks.len() > 1 => format!("service:{}:{number}", self.id()),
+                _ => format!("service:{}", self.id()),
+            });
+        ids.collect()
+    }
+}
+
+/// A check to register.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckDefinition {
     /// The ID, unique on the node. If `None`, it is derived from the service or from the name.
@@ -61,6 +86,26 @@ pub struct CheckDefinition {
     pub failures_before_critical: u32,
     /// Its service is deregistered once it has been critical for this long.
     pub deregister_after: Option<Duration>,
+    /// The less common settings. They are stored separately.
+    #[serde(skip)]
+    pub options: CheckOptions,
+}
+
+impl CheckDefinition {
+    /// The ID under which the check is registered on its own. It defaults to the name.
+    pub(crate) fn id(&self) -> &str {
+        let id = self.id.as_deref().filter(|id| !id.is_empty());
+        id.unwrap_or(&self.name)
+    }
+
+    /// The type of the check, as Consul's API names it.
+    pub const fn kind(&self) -> &'static str {
+        match (&self.probe, self.options.protocol) {
+            (Probe::Tcp { .. }, Protocol::Udp) => "udp",
+            (Probe::Tcp { .. }, Protocol::H2Ping { .. }) => "h2ping",
+            (probe, _) => probe.kind(),
+        }
+    }
 }
 
 /// The way a check determines its state.

@@ -42,7 +42,7 @@ use self::failures::Failures;
 use self::outputs::Outputs;
 pub use self::ownership::{Attachment, Claim, Owner};
 use crate::checks::{CheckTls, Schedule, driver, shortened};
-use crate::definition::{CheckDefinition, CheckSpec, Probe, ServiceDefinition, ServiceSpec};
+use crate::definition::{CheckDefinition, Probe, ServiceDefinition};
 
 /// Maximum time for a change to reach the node's memory. This takes microseconds unless the process
 /// is starved of CPU.
@@ -172,7 +172,7 @@ pub(crate) struct Shared {
     changing: Arc<tokio::sync::Mutex<()>>,
     state: Mutex<State>,
     /// Changes only while a change is drafted, so that heartbeats and exits have one order.
-    heirs: Mutex<heirs::Heirs<Arc<ServiceSpec>>>,
+    heirs: Mutex<heirs::Heirs<Arc<ServiceDefinition>>>,
     /// Wakes the driver when the schedule has changed.
     pub(crate) rescheduled: Notify,
     /// Whether a client has registered anything.
@@ -190,7 +190,7 @@ pub(crate) struct State {
     checks: BTreeMap<String, String>,
     aliases: Aliases,
     /// The registrations whose processes have an open connection.
-    attached: Vec<(Owner, Arc<ServiceSpec>)>,
+    attached: Vec<(Owner, Arc<ServiceDefinition>)>,
     /// Entries whose last write or latest output has not reached the disk.
     pub(crate) behind: BTreeSet<RecordId>,
     /// Entries with a TTL check whose new expiry has not been written.
@@ -366,7 +366,7 @@ impl Registry {
     /// cannot be written.
     pub async fn register_service(
         &self,
-        definition: impl Into<ServiceSpec>,
+        definition: ServiceDefinition,
         existing: ExistingChecks,
         source: Source,
     ) -> Result<(), RegistryError> {
@@ -378,10 +378,10 @@ impl Registry {
     ///
     /// # Errors
     /// The same as for [`Registry::register_service`] and [`Registry::register_check`].
-    pub async fn register_specs(
+    pub async fn register_all(
         &self,
-        services: Vec<ServiceSpec>,
-        checks: Vec<CheckSpec>,
+        services: Vec<ServiceDefinition>,
+        checks: Vec<CheckDefinition>,
         source: Source,
     ) -> Result<(), RegistryError> {
         self.change(|draft| {
@@ -392,25 +392,6 @@ impl Registry {
                 .into_iter()
                 .try_for_each(|check| draft.register_check(check, source))
         })
-        .await
-    }
-
-    /// Like [`Registry::register_specs`], but for plain definitions.
-    ///
-    /// # Errors
-    /// The same as for [`Registry::register_specs`].
-    pub async fn register_all(
-        &self,
-        services: Vec<ServiceDefinition>,
-        checks: Vec<CheckDefinition>,
-        source: Source,
-    ) -> Result<(), RegistryError> {
-        let services = services.into_iter().map(Into::into).collect();
-        self.register_specs(
-            services,
-            checks.into_iter().map(Into::into).collect(),
-            source,
-        )
         .await
     }
 
@@ -429,10 +410,10 @@ impl Registry {
     /// cannot be written.
     pub async fn register_check(
         &self,
-        definition: impl Into<CheckSpec>,
+        definition: CheckDefinition,
         source: Source,
     ) -> Result<(), RegistryError> {
-        self.change(|draft| draft.register_check(definition.into(), source))
+        self.change(|draft| draft.register_check(definition, source))
             .await
     }
 

@@ -147,6 +147,7 @@ fn omitted_keys_have_consuls_defaults() {
         success_before_passing: 1,
         failures_before_critical: 1,
         deregister_after: None,
+        options: thane_services::definition::CheckOptions::default(),
     };
     assert_eq!(check, expected);
     let short = br#"{"Name": "n", "TTL": "1s", "DeregisterCriticalServiceAfter": "5s"}"#;
@@ -221,9 +222,9 @@ fn the_keys_of_consul_1_20_mean_the_same_in_requests_and_files() {
         {"udp": "a:1", "interval": "1s", "failures_before_warning": 2, "failures_before_critical": 3},
         {"tcp": "a:1", "interval": "1s", "tcp_use_tls": true, "tls_skip_verify": true},
         {"h2ping": "a:1", "interval": "1s", "h2ping_use_tls": false, "failures_before_warning": 2}]}}"#;
-    let spec = request::service_spec(body).unwrap();
+    let spec = request::service(body).unwrap();
     assert_eq!(
-        files::read_spec_contents("a.json", file)
+        files::read_contents("a.json", file)
             .unwrap()
             .unwrap()
             .services[0]
@@ -256,11 +257,10 @@ fn the_keys_of_consul_1_20_mean_the_same_in_requests_and_files() {
         ("tcp", Protocol::Tls { skip_verify: true })
     );
     assert_eq!(
-        (h2ping.kind(), h2ping.definition.failures_before_critical),
+        (h2ping.kind(), h2ping.failures_before_critical),
         ("h2ping", 2)
     );
     // Plain definitions cannot represent the options, and must not drop them.
-    assert!(request::service(body).is_err() && files::read_contents("a.json", file).is_err());
 }
 
 #[test]
@@ -299,8 +299,7 @@ fn contradictory_and_unsafe_values_are_rejected() {
             "is greater than",
         ),
     ] {
-        let error =
-            request::service_spec(format!(r#"{{"Name": "w", {keys}}}"#).as_bytes()).unwrap_err();
+        let error = request::service(format!(r#"{{"Name": "w", {keys}}}"#).as_bytes()).unwrap_err();
         assert!(
             error.status() == 400 && error.to_string().contains(expected),
             "{keys}: {error}"

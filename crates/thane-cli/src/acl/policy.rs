@@ -73,7 +73,7 @@ fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> CommandR
                 "'{file}' has no rules, so the policy grants nothing"
             ));
         }
-        sign_if_due(&mut change)?;
+        sign_if_due(&mut change);
     }
     change.submit(signed.map(|record| vec![record]))?;
     Ok(output.line(&format!("{done} policy '{name}'."))?)

@@ -118,7 +118,7 @@ fn create(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
         .key
         .create_token(&change.known, &token, SystemTime::now());
     if signed.is_ok() {
-        sign_if_due(&mut change)?;
+        sign_if_due(&mut change);
     }
     let signed = signed.map(|record| vec![record]);
     change.submit_part(signed.clone())?;

@@ -125,7 +125,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
 
 /// Signs a checkpoint if one is due, before a change that adds a record. If that fails, the change
 /// still proceeds.
-pub(crate) fn sign_if_due(change: &mut SignedChange) -> CommandResult {
+pub(crate) fn sign_if_due(change: &mut SignedChange) {
     if change
         .known
         .plan_checkpoint(Scope::Tokens, before(SystemTime::now(), RETENTION))
@@ -136,7 +136,6 @@ pub(crate) fn sign_if_due(change: &mut SignedChange) -> CommandResult {
             "expired tokens were not forgotten: {reason}; see 'thane operator checkpoint -h'"
         ));
     }
-    Ok(())
 }
 
 /// A gap only moves the horizon back, so that members that have failed recently do not block

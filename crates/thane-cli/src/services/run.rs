@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::json;
-use thane_services::definition::{Located, Specs, request};
+use thane_services::definition::{Definitions, Located, request};
 use thane_services::{Owner, Registry};
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::output::{CommandResult, Failure, Output};
@@ -126,12 +126,11 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
 /// Finds the mistakes that would keep the service unlisted forever, while no agent can report them.
 fn validate(definition: &[u8]) -> Result<(), Failure> {
     let invalid = |reason| Failure::new(format!("Error registering the service: {reason}"));
-    let definition =
-        request::service_spec(definition).map_err(|error| invalid(error.to_string()))?;
+    let definition = request::service(definition).map_err(|error| invalid(error.to_string()))?;
     let place = String::new();
-    let specs = Specs {
+    let specs = Definitions {
         services: vec![Located { definition, place }],
-        ..Specs::default()
+        ..Definitions::default()
     };
     let problem = Registry::validate(specs).into_iter().next();
     problem.map_or(Ok(()), |problem| Err(invalid(problem.text)))

@@ -24,7 +24,7 @@ pub(super) use meant::flag_remedy;
 use thane::SortExt;
 pub(super) use thane_config::document::folder::contents;
 use thane_config::document::{Value, hint, json, position};
-use thane_services::definition::Specs;
+use thane_services::definition::Definitions;
 use thane_term::goflags::{Flag, FlagSet, Parsed, parse_duration};
 use thane_term::host;
 use thane_wire::text;
@@ -98,7 +98,7 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
 ///
 /// # Errors
 /// The first problem, formatted for display.
-pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Specs)> {
+pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Definitions)> {
     let flags = from_flags(given)?;
     let mut config = Layer::defaults();
     let is_dev = given[DEV];
@@ -134,7 +134,7 @@ pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Specs)> {
 ///
 /// # Errors
 /// The first problem, formatted for display.
-pub(super) fn read_contents(files: &[(String, Vec<u8>)]) -> anyhow::Result<(Layer, Specs)> {
+pub(super) fn read_contents(files: &[(String, Vec<u8>)]) -> anyhow::Result<(Layer, Definitions)> {
     let (files, definitions) = files::read_contents(files)?;
     let mut config = Layer::defaults();
     for file in files {

@@ -15,7 +15,7 @@ use thane_api::exposure::is_loopback;
 use thane_api::key_space::KeySpace;
 use thane_dns::{ResponseLimits, Zone};
 use thane_http::{Api, KeysFrom, Site, Tls};
-use thane_services::definition::Specs;
+use thane_services::definition::Definitions;
 use thane_services::{CheckTls, Registry};
 use tokio::task::JoinSet;
 use tracing::warn;
@@ -566,7 +566,7 @@ fn recursor(text: &str) -> anyhow::Result<SocketAddr> {
 ///
 /// # Errors
 /// A message for the user. Nothing has changed in that case.
-pub(super) async fn register(registry: &Registry, definitions: Specs) -> anyhow::Result<()> {
+pub(super) async fn register(registry: &Registry, definitions: Definitions) -> anyhow::Result<()> {
     let registered = registry.load(definitions).await;
     registered
         .map_err(|reason| anyhow!("Error registering services from definition files: {reason}"))

@@ -17,7 +17,7 @@ use thane::{
     USER_EVENT_BYTES_MAX,
 };
 use thane_api::exposure::Exposure;
-use thane_services::definition::Specs;
+use thane_services::definition::Definitions;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::{host, hostport, unix_socket};
 use thane_wire::limits::LABEL_BYTES_MAX;
@@ -110,7 +110,7 @@ pub(super) struct Settings {
     pub(super) metrics: MetricsConfig,
     pub(super) serving: ServingSettings,
     /// The services and checks from the definition files.
-    pub(super) definitions: Specs,
+    pub(super) definitions: Definitions,
     pub(super) config: Layer,
     /// Printed before the agent starts and on each reload.
     pub(super) warnings: Vec<String>,
@@ -210,7 +210,7 @@ impl Settings {
     pub(super) fn interpret(
         given: &Parsed,
         config: Layer,
-        definitions: Specs,
+        definitions: Definitions,
     ) -> anyhow::Result<Self> {
         if let Some(place) = config.missing_key() {
             bail!(
@@ -437,7 +437,7 @@ impl Settings {
 
     /// Whether a setting is useless without services. HTTP also serves members, events and queries.
     pub(super) fn needs_services(&self) -> bool {
-        let Specs {
+        let Definitions {
             services, checks, ..
         } = &self.definitions;
         self.serving.needs_services() || !services.is_empty() || !checks.is_empty()

@@ -6,21 +6,21 @@ use futures_util::FutureExt as _;
 use thane::Error;
 use thane::access::{Need, Principal};
 use thane::task::boxed;
-use thane_services::definition::{ServiceSpec, request};
+use thane_services::definition::{ServiceDefinition, request};
 use thane_services::{Attachment, Claim, Owner};
 
 use super::services::needs_to_change;
 use super::{Agent, Context, Operation, View};
 
 /// Parses a service in Consul's JSON.
-pub(crate) fn parse(definition: &[u8]) -> Result<ServiceSpec, Error> {
-    request::service_spec(definition).map_err(|error| Error::invalid(error.to_string()))
+pub(crate) fn parse(definition: &[u8]) -> Result<ServiceDefinition, Error> {
+    request::service(definition).map_err(|error| Error::invalid(error.to_string()))
 }
 
 /// Registers a service, or renews it for its owner.
 #[derive(Debug)]
 pub(crate) struct ClaimService {
-    pub(crate) spec: ServiceSpec,
+    pub(crate) spec: ServiceDefinition,
     pub(crate) owner: Option<Owner>,
 }
 
@@ -77,7 +77,7 @@ impl Operation for ReleaseService<'_> {
 #[derive(Debug)]
 pub(crate) struct Lifeline {
     pub(crate) claim: Claim,
-    pub(crate) spec: ServiceSpec,
+    pub(crate) spec: ServiceDefinition,
     attachment: Option<Attachment>,
     agent: Arc<Agent>,
     principal: Principal,

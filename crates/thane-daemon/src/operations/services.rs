@@ -176,7 +176,7 @@ impl Operation for RegisterServices {
     async fn run(self, cx: Context<'_>) -> Result<Vec<String>, Error> {
         let Self { file, text } = self;
         let registry = cx.agent().registry()?.clone();
-        let read = definition::files::read_spec_contents(&file, &text).map_err(|problems| {
+        let read = definition::files::read_contents(&file, &text).map_err(|problems| {
             Error::invalid(
                 problems
                     .iter()
@@ -206,7 +206,7 @@ impl Operation for RegisterServices {
         }
         let ids = services.iter().map(|it| it.service.id.clone()).collect();
         registry
-            .register_specs(services, checks, Source::Program)
+            .register_all(services, checks, Source::Program)
             .await?;
         Ok(ids)
     }

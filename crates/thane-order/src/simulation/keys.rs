@@ -100,9 +100,8 @@ impl Client {
             .submit(KEYS_TOPIC, command.encode(), Authority::Required)
             .await;
         self.was_rejected = verdict == Verdict::Rejected;
-        let revision = match verdict {
-            Verdict::Committed(revision) => revision,
-            _ => return None,
+        let Verdict::Committed(revision) = verdict else {
+            return None;
         };
         self.world.views.acknowledge(revision);
         let view = self.world.views.get(self.home)?;

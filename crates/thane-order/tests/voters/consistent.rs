@@ -10,8 +10,8 @@ use std::time::Duration;
 use crate::members::{Member, PATIENCE, three, until};
 use thane::Node;
 use thane::consistent::{
-    ConsistentError, ConsistentStore, Election, Lock, LockOptions, OnEnd, Position, Session, Step,
-    Why, limits, lock_key, waiters,
+    ConsistentError, Election, Lock, LockOptions, OnEnd, Session, Step, Why, limits, lock_key,
+    waiters,
 };
 use thane::testing::Network;
 use thane::topics::authority::{Answer, Change, KEYS, Question};

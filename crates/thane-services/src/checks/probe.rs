@@ -19,7 +19,7 @@ use self::connect::Problem;
 use super::output::shortened;
 use super::slots::{Pace, Slots};
 use crate::definition::check::{SCRIPT_TIMEOUT, TIMEOUT};
-use crate::definition::{CheckSpec, Probe, Protocol};
+use crate::definition::{CheckDefinition, Probe, Protocol};
 
 /// Maximum number of concurrent network probes. Additional probes wait.
 const CONNECTIONS_MAX: usize = 512;
@@ -94,12 +94,12 @@ impl Probes {
 
     /// Runs the probe of a check, and updates its `pace`. The timeout starts when the probe leaves
     /// the queue.
-    pub(super) async fn run(&self, check: &CheckSpec, pace: &mut Pace) -> Outcome {
-        let (slots, default_timeout) = match check.definition.probe {
+    pub(super) async fn run(&self, check: &CheckDefinition, pace: &mut Pace) -> Outcome {
+        let (slots, default_timeout) = match check.probe {
             Probe::Script { .. } => (&self.scripts, SCRIPT_TIMEOUT),
             _ => (&self.connections, TIMEOUT),
         };
-        let limit = Some(check.definition.timeout).filter(|limit| !limit.is_zero());
+        let limit = Some(check.timeout).filter(|limit| !limit.is_zero());
         // Boxed, so that a probe in the queue does not hold the buffers of a TLS connection.
         let probe = || Box::pin(self.probe(check, limit.unwrap_or(default_timeout)));
         let Some(result) = slots.run(pace, probe).await else {
@@ -112,11 +112,12 @@ impl Probes {
         }
     }
 
-    async fn probe(&self, check: &CheckSpec, limit: Duration) -> Result<(Health, String), Problem> {
-        let CheckSpec {
-            definition,
-            options,
-        } = check;
+    async fn probe(
+        &self,
+        check: &CheckDefinition,
+        limit: Duration,
+    ) -> Result<(Health, String), Problem> {
+        let options = &check.options;
         let deadline = Instant::now() + limit;
         let server_name = options.tls_server_name.as_deref();
         let tls = |skip_verify| tls::Client {
@@ -124,7 +125,7 @@ impl Probes {
             server_name,
             skip_verify,
         };
-        let output = match &definition.probe {
+        let output = match &check.probe {
             Probe::Script { args } => return script::run(args, limit).await,
             Probe::Http {
                 url,

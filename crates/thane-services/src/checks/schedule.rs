@@ -14,7 +14,7 @@ use super::probe::{Outcome, STARVED};
 use super::slots::Pace;
 use super::state::{CheckState, Due, NotRun};
 use crate::definition::check::INTERVAL_MIN;
-use crate::definition::{CheckSpec, Probe};
+use crate::definition::{CheckDefinition, Probe};
 use crate::registry::Defined;
 
 /// A new check first runs within this time, so that a service becomes discoverable soon after it is
@@ -44,7 +44,7 @@ pub(crate) struct Schedule {
 
 #[derive(Debug)]
 struct Scheduled {
-    spec: Arc<CheckSpec>,
+    spec: Arc<CheckDefinition>,
     state: CheckState,
     /// Distinguishes results that belong to an earlier definition.
     generation: u64,
@@ -64,7 +64,7 @@ struct Scheduled {
 pub(super) struct Start {
     pub(super) check: String,
     pub(super) generation: u64,
-    pub(super) spec: Arc<CheckSpec>,
+    pub(super) spec: Arc<CheckDefinition>,
     pub(super) pace: Pace,
 }
 
@@ -82,7 +82,7 @@ pub(super) struct Turn {
 impl Schedule {
     /// Adds or updates a check. It restarts if its definition has changed.
     pub(crate) fn set(&mut self, defined: &Defined, health: Health, now: Time) {
-        let definition = &defined.spec.definition;
+        let definition = &defined.spec;
         let Some(id) = &definition.id else { return };
         if let Some(check) = self
             .checks
@@ -129,16 +129,14 @@ impl Schedule {
         if let Some(probing) = check.probing {
             probing.abort();
         }
-        self.with_ttl -= usize::from(matches!(check.spec.definition.probe, Probe::Ttl(_)));
+        self.with_ttl -= usize::from(matches!(check.spec.probe, Probe::Ttl(_)));
     }
 
     /// Records an application's report for a TTL check.
     pub(crate) fn reported(&mut self, id: &str, health: Health, now: Time) {
         let check = self.checks.get_mut(id);
-        if let Some(check) =
-            check.filter(|check| matches!(check.spec.definition.probe, Probe::Ttl(_)))
-        {
-            check.state.reported(&check.spec.definition, health, now);
+        if let Some(check) = check.filter(|check| matches!(check.spec.probe, Probe::Ttl(_))) {
+            check.state.reported(&check.spec, health, now);
             self.plan(id);
         }
     }
@@ -153,8 +151,7 @@ impl Schedule {
     /// Expires the TTLs that have run out, without starting any probe. Returns their checks.
     pub(super) fn expire_overdue(&mut self, now: Time) -> Vec<String> {
         let expired = self.checks.iter_mut().filter_map(|(id, check)| {
-            (check.state.poll(&check.spec.definition, now) == Some(Due::Expired))
-                .then(|| id.clone())
+            (check.state.poll(&check.spec, now) == Some(Due::Expired)).then(|| id.clone())
         });
         let expired: Vec<_> = expired.collect();
         for id in &expired {
@@ -223,15 +220,13 @@ impl Schedule {
                 continue;
             };
             check.due_at = None;
-            match check.state.poll(&check.spec.definition, now) {
+            match check.state.poll(&check.spec, now) {
                 Some(Due::Expired) => turn.expired.push(id.clone()),
-                Some(Due::Deregister) => turn
-                    .deregistered
-                    .extend(check.spec.definition.service_id.clone()),
+                Some(Due::Deregister) => turn.deregistered.extend(check.spec.service_id.clone()),
                 None => {}
             }
             if let Some(at) = check.probe_at.filter(|at| *at <= now) {
-                let interval = check.spec.definition.interval.max(INTERVAL_MIN);
+                let interval = check.spec.interval.max(INTERVAL_MIN);
                 // Keep the checks spread out, unless this check is late.
                 let next = check.second_at.take().unwrap_or(at + interval);
                 check.probe_at = Some(if next > now { next } else { now + interval });
@@ -265,7 +260,7 @@ impl Schedule {
         let ids: Vec<_> = self.checks.keys().cloned().collect();
         for id in ids {
             if let Some(check) = self.checks.get_mut(&id) {
-                check.state.resumed(&check.spec.definition, stopped, now);
+                check.state.resumed(&check.spec, stopped, now);
                 // Otherwise, all overdue probes would start together.
                 check.probe_at = check.probe_at.map(|at| {
                     if at < now {
@@ -287,7 +282,7 @@ impl Schedule {
         let due_at = check
             .probe_at
             .into_iter()
-            .chain(check.state.deadline(&check.spec.definition))
+            .chain(check.state.deadline(&check.spec))
             .min();
         if due_at == check.due_at {
             return;

@@ -7,7 +7,7 @@ use thane::Time;
 use thane::services::Health;
 
 use crate::definition::check::DEREGISTER_AFTER_MIN;
-use crate::definition::{CheckDefinition, CheckSpec, Probe};
+use crate::definition::{CheckDefinition, Probe};
 
 /// Maximum number of consecutive probes that may fail to run without counting as failures. A brief
 /// shortage in the agent should not take every service out of rotation, but an unconfirmed state
@@ -102,7 +102,7 @@ impl CheckState {
     /// `None` if a threshold is not yet reached.
     pub(super) fn probed(
         &mut self,
-        check: &CheckSpec,
+        check: &CheckDefinition,
         result: Health,
         now: Time,
     ) -> Option<Health> {
@@ -111,7 +111,7 @@ impl CheckState {
     }
 
     /// Records that the agent could not run a probe.
-    pub(super) fn not_run(&mut self, check: &CheckSpec, now: Time) -> NotRun {
+    pub(super) fn not_run(&mut self, check: &CheckDefinition, now: Time) -> NotRun {
         self.not_run = self.not_run.saturating_add(1);
         if self.not_run <= NOT_RUN_MAX {
             return NotRun::Retry;
@@ -121,12 +121,12 @@ impl CheckState {
 
     /// Records that a probe timed out waiting for a slot. The state has been unconfirmed for a long
     /// time, so this counts as an immediate failure.
-    pub(super) fn starved(&mut self, check: &CheckSpec, now: Time) -> Option<Health> {
+    pub(super) fn starved(&mut self, check: &CheckDefinition, now: Time) -> Option<Health> {
         self.not_run = NOT_RUN_MAX + 1;
         self.count(check, Health::Critical, now)
     }
 
-    fn count(&mut self, check: &CheckSpec, result: Health, now: Time) -> Option<Health> {
+    fn count(&mut self, check: &CheckDefinition, result: Health, now: Time) -> Option<Health> {
         self.streak = match (self.streak, result) {
             (Streak::Failures(count), Health::Critical) => {
                 Streak::Failures(count.saturating_add(1))
@@ -135,16 +135,11 @@ impl CheckState {
             (Streak::Successes(count), _) => Streak::Successes(count.saturating_add(1)),
             (Streak::Failures(_), _) => Streak::Successes(1),
         };
-        let CheckSpec {
-            definition,
-            options,
-        } = check;
+        let options = &check.options;
         let is_critical = self.health == Health::Critical;
         let health = match self.streak {
             _ if !self.has_result => result,
-            Streak::Failures(count)
-                if is_critical || count >= definition.failures_before_critical =>
-            {
+            Streak::Failures(count) if is_critical || count >= check.failures_before_critical => {
                 result
             }
             Streak::Failures(count) => options
@@ -153,7 +148,7 @@ impl CheckState {
                 .map(|_| Health::Warning)?,
             Streak::Successes(count) => {
                 let is_recovering = is_critical || self.is_degraded;
-                (!is_recovering || count >= definition.success_before_passing).then_some(result)?
+                (!is_recovering || count >= check.success_before_passing).then_some(result)?
             }
         };
         self.is_degraded = health != result;

@@ -8,7 +8,7 @@ use thane::services::Health;
 
 use super::decoder::{Decoder, Field, Source, either, field, ignored, shown, stores, underscored};
 use super::service::only_default;
-use super::{CheckDefinition, CheckOptions, CheckSpec, Probe, Protocol};
+use super::{CheckDefinition, CheckOptions, Probe, Protocol};
 use crate::document::Tree;
 
 /// Minimum time between two probes, as in Consul.
@@ -209,7 +209,7 @@ pub(super) fn health(tree: &Tree, from: &mut Decoder, into: &mut Health) {
 }
 
 /// Reads a check.
-pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<CheckSpec> {
+pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<CheckDefinition> {
     let before = from.faults.len();
     let mut draft = Draft::default();
     from.fields(&[FIELDS], tree, &mut draft);
@@ -258,11 +258,9 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
         deregister_after: draft
             .deregister_after
             .map(|after| after.max(DEREGISTER_AFTER_MIN)),
-    };
-    (from.faults.len() == before).then_some(CheckSpec {
-        definition,
         options: options?,
-    })
+    };
+    (from.faults.len() == before).then_some(definition)
 }
 
 impl Draft {

@@ -1,8 +1,6 @@
 //! Definition files in the formats that Consul's agent reads: JSON, HCL and TOML, with any number
 //! of services and checks.
 
-mod plain;
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
@@ -10,11 +8,10 @@ use std::path::Path;
 use thane::SortExt;
 use thane_wire::text;
 
-pub use self::plain::{Definitions, read, read_contents};
 use super::check::{self, Owner};
 use super::consul;
 use super::decoder::{Decoder, Field, Source, field, shown};
-use super::{CheckSpec, ServiceSpec, service};
+use super::{CheckDefinition, ServiceDefinition, service};
 use crate::Registry;
 use crate::document::{self, Format, Tree, Value, folder, place};
 
@@ -27,23 +24,14 @@ pub struct Located<T> {
     pub place: String,
 }
 
-impl<T> Located<T> {
-    fn map<U>(self, convert: impl FnOnce(T) -> U) -> Located<U> {
-        Located {
-            definition: convert(self.definition),
-            place: self.place,
-        }
-    }
-}
-
 /// The contents of definition files, in the order of the files.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Specs {
-    /// Services with their checks. After [`Specs::merged`], their IDs are unique.
-    pub services: Vec<Located<ServiceSpec>>,
+pub struct Definitions {
+    /// Services with their checks. After [`Definitions::merged`], their IDs are unique.
+    pub services: Vec<Located<ServiceDefinition>>,
     /// Checks that are defined outside a service. Each belongs to the node, or to the service that
     /// it names.
-    pub checks: Vec<Located<CheckSpec>>,
+    pub checks: Vec<Located<CheckDefinition>>,
     /// Warnings about definitions that are valid, but may not be intended.
     pub notes: Vec<Problem>,
 }
@@ -68,8 +56,8 @@ impl fmt::Display for Problem {
 /// The services and checks of a file, with their byte offsets.
 #[derive(Debug, Default)]
 struct Found {
-    services: Vec<(usize, ServiceSpec)>,
-    checks: Vec<(usize, CheckSpec)>,
+    services: Vec<(usize, ServiceDefinition)>,
+    checks: Vec<(usize, CheckDefinition)>,
 }
 
 impl Found {
@@ -119,17 +107,17 @@ pub fn has_definitions(tree: &Tree, format: Format) -> bool {
 ///
 /// # Errors
 /// All problems, in file order.
-pub fn read_specs(
+pub fn read(
     shown_file: &str,
     text: &str,
     tree: &Tree,
     format: Format,
-) -> Result<Specs, Vec<Problem>> {
+) -> Result<Definitions, Vec<Problem>> {
     let mut from = Decoder::new(Source::File(format));
     let mut found = Found::default();
     let mut skipped = Vec::new();
     let Value::Map(entries) = &tree.value else {
-        return Ok(Specs::default());
+        return Ok(Definitions::default());
     };
     for entry in entries {
         if from.entry(&[TOP], entry, &mut found) {
@@ -193,7 +181,7 @@ pub fn read_specs(
             place: places.place(at),
         })
         .collect();
-    Ok(Specs {
+    Ok(Definitions {
         services,
         checks,
         notes,
@@ -228,7 +216,7 @@ impl Places<'_> {
     }
 }
 
-impl Specs {
+impl Definitions {
     /// Merges the definitions of several files. If two services have the same ID, the last wins, as
     /// in Consul.
     pub fn merged(files: impl IntoIterator<Item = Self>) -> Self {
@@ -271,15 +259,12 @@ impl Specs {
                 .definition
                 .checks
                 .iter()
-                .filter_map(|check| Some((check.definition.id.as_ref()?, &service.place)))
+                .filter_map(|check| Some((check.id.as_ref()?, &service.place)))
         });
         let named = self.checks.iter();
-        let named = named.map(
-            |Located {
-                 definition: CheckSpec { definition, .. },
-                 place,
-             }| { (definition.id.as_ref().unwrap_or(&definition.name), place) },
-        );
+        let named = named.map(|Located { definition, place }| {
+            (definition.id.as_ref().unwrap_or(&definition.name), place)
+        });
         let mut places = BTreeMap::new();
         let mut notes = Vec::new();
         for (id, place) in of_services.chain(named) {
@@ -347,18 +332,18 @@ pub fn validate(path: &Path) -> Vec<Problem> {
 }
 
 /// Returns the warnings for these files, and the errors that would make a registry reject them.
-fn problems_of(files: Vec<Specs>) -> Vec<Problem> {
-    let mut specs = Specs::merged(files);
+fn problems_of(files: Vec<Definitions>) -> Vec<Problem> {
+    let mut specs = Definitions::merged(files);
     let mut problems = std::mem::take(&mut specs.notes);
     problems.extend(Registry::validate(specs));
     problems
 }
 
 /// Reads a file's definitions, or returns `None` if it has none.
-fn examine(file: &Path) -> Result<Option<Specs>, Vec<Problem>> {
+fn examine(file: &Path) -> Result<Option<Definitions>, Vec<Problem>> {
     let shown_file = file.display().to_string();
     match folder::contents(file, folder::FILE_BYTES_MAX) {
-        Ok(bytes) => read_spec_contents(&shown_file, &bytes),
+        Ok(bytes) => read_contents(&shown_file, &bytes),
         Err(error) => {
             let text = format!("the file cannot be read: {error}");
             Err(vec![Problem {
@@ -375,7 +360,7 @@ fn examine(file: &Path) -> Result<Option<Specs>, Vec<Problem>> {
 ///
 /// # Errors
 /// All problems, in file order.
-pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs>, Vec<Problem>> {
+pub fn read_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Definitions>, Vec<Problem>> {
     let problem = |place: String, text: String| {
         vec![Problem {
             place,
@@ -398,7 +383,7 @@ pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs
         )
     })?;
     if has_definitions(&tree, format) {
-        return read_specs(shown_file, text, &tree, format).map(Some);
+        return read(shown_file, text, &tree, format).map(Some);
     }
     // No agent setting has this name.
     let Value::Map(entries) = &tree.value else {

@@ -9,8 +9,7 @@ use thiserror::Error;
 pub use self::catalog::{CatalogChange, External, ExternalCheck, catalog_change, external};
 use super::check::{self, Owner, health};
 use super::decoder::{Decoder, Field, Source, field};
-use super::spec::HAS_OPTIONS;
-use super::{CheckDefinition, CheckSpec, ServiceDefinition, ServiceSpec, service};
+use super::{CheckDefinition, ServiceDefinition, service};
 use crate::document::{self, Format, Tree, Value};
 
 /// The reason that a request body was rejected, as a human-readable sentence.
@@ -49,45 +48,25 @@ pub struct Report {
 /// ```
 /// use thane_services::definition::request;
 ///
-/// let web = request::service_spec(br#"{"Name": "web", "Port": 80, "Check": {"TTL": "10s"}}"#)?;
+/// let web = request::service(br#"{"Name": "web", "Port": 80, "Check": {"TTL": "10s"}}"#)?;
 /// assert_eq!((&*web.service.id, web.checks.len()), ("web", 1));
-/// let refused = request::service_spec(br#"{"Name": "web", "Prot": 80}"#).unwrap_err();
+/// let refused = request::service(br#"{"Name": "web", "Prot": 80}"#).unwrap_err();
 /// assert_eq!((refused.status(), &*refused.to_string()), (400, "Prot: unknown key; did you mean Port?"));
 /// # Ok::<(), request::RequestError>(())
 /// ```
 ///
 /// # Errors
 /// The first problem found in the body.
-pub fn service_spec(body: &[u8]) -> Result<ServiceSpec, RequestError> {
-    read(body, service::read)
-}
-
-/// Like [`service_spec`], but returns a plain definition.
-///
-/// # Errors
-/// Additionally fails if a check has [options](super::CheckOptions).
 pub fn service(body: &[u8]) -> Result<ServiceDefinition, RequestError> {
-    let spec = Some(service_spec(body)?).filter(|spec| !spec.has_options());
-    spec.map(ServiceSpec::without_options)
-        .ok_or_else(|| RequestError::Invalid(HAS_OPTIONS.to_owned()))
+    read(body, service::read)
 }
 
 /// Reads the body of `agent/check/register`.
 ///
 /// # Errors
 /// The first problem found in the body.
-pub fn check_spec(body: &[u8]) -> Result<CheckSpec, RequestError> {
-    read(body, |from, tree| check::read(from, tree, Owner::Named))
-}
-
-/// Like [`check_spec`], but returns a plain definition.
-///
-/// # Errors
-/// Additionally fails if the check has [options](super::CheckOptions).
 pub fn check(body: &[u8]) -> Result<CheckDefinition, RequestError> {
-    let spec = Some(check_spec(body)?).filter(|spec| !spec.has_options());
-    spec.map(|spec| spec.definition)
-        .ok_or_else(|| RequestError::Invalid(HAS_OPTIONS.to_owned()))
+    read(body, |from, tree| check::read(from, tree, Owner::Named))
 }
 
 /// Reads the body of `agent/check/update`.

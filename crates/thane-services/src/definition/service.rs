@@ -7,7 +7,7 @@ use thane::services::{Locality, Service, ServiceAddress, Weights};
 
 use super::check::{self, Owner};
 use super::decoder::{Decoder, Field, Source, field, ignored, shown, stores, underscored};
-use super::{CheckSpec, ServiceSpec};
+use super::{CheckDefinition, ServiceDefinition};
 use crate::document::{Tree, Value};
 
 /// Maximum number of pairs in a service's metadata.
@@ -26,8 +26,8 @@ const PORTS: std::ops::RangeInclusive<i64> = -1..=65_535;
 struct Draft {
     service: Service,
     /// The checks under the `check` key, which come first.
-    check: Vec<CheckSpec>,
-    checks: Vec<CheckSpec>,
+    check: Vec<CheckDefinition>,
+    checks: Vec<CheckDefinition>,
 }
 
 /// The keys of a service.
@@ -154,7 +154,7 @@ pub(super) fn only_default<T>(_: &mut T, tree: &Tree, from: &mut Decoder) {
 }
 
 /// Decodes a service to register with an agent.
-pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceSpec> {
+pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceDefinition> {
     let before = from.faults.len();
     let mut draft = Draft::default();
     from.fields(&[FIELDS], tree, &mut draft);
@@ -177,7 +177,7 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceSpec> {
     }
     add_families(&mut service);
     check.extend(checks);
-    (from.faults.len() == before).then_some(ServiceSpec {
+    (from.faults.len() == before).then_some(ServiceDefinition {
         service,
         checks: check,
     })

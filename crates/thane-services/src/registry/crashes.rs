@@ -96,7 +96,7 @@ mod tests {
     use thane_test_support::{ensure, wait_for_async};
 
     use super::*;
-    use crate::definition::{ServiceSpec, request};
+    use crate::definition::{ServiceDefinition, request};
     use crate::{ExistingChecks, Owner, Registry, Source};
 
     const DAY: Duration = Duration::from_hours(24);
@@ -108,10 +108,10 @@ mod tests {
         (node, registry)
     }
 
-    fn spec(name: &str, id: &str) -> ServiceSpec {
+    fn spec(name: &str, id: &str) -> ServiceDefinition {
         let check = json!({"TTL": "1h", "DeregisterCriticalServiceAfter": "10m"});
         let service = json!({"Name": name, "ID": id, "Check": check});
-        request::service_spec(service.to_string().as_bytes()).unwrap()
+        request::service(service.to_string().as_bytes()).unwrap()
     }
 
     async fn start(registry: &Registry, name: &str, id: &str) -> Owner {

@@ -12,7 +12,7 @@ use super::maintenance::is_maintenance;
 use super::{ExistingChecks, RegistryError, Source, State, own_node};
 use crate::checks::Schedule;
 use crate::definition::{
-    CheckDefinition, CheckSpec, Probe, ServiceSpec, validate_address, validate_tagged_address,
+    CheckDefinition, Probe, ServiceDefinition, validate_address, validate_tagged_address,
 };
 
 /// A change that is not applied yet.
@@ -89,10 +89,7 @@ impl<'a> Draft<'a> {
 
     pub(super) fn definition(&self, check: &str) -> Option<&CheckDefinition> {
         let entry = self.entry(&self.home(check)?)?;
-        entry
-            .defined
-            .get(check)
-            .map(|defined| &defined.spec.definition)
+        entry.defined.get(check).map(|defined| &*defined.spec)
     }
 
     pub(crate) fn schedule(&self) -> &Schedule {
@@ -106,14 +103,13 @@ impl<'a> Draft<'a> {
 
     pub(super) fn register_service(
         &mut self,
-        spec: impl Into<ServiceSpec>,
+        spec: ServiceDefinition,
         existing: ExistingChecks,
         source: Source,
     ) -> Result<(), RegistryError> {
-        let spec = spec.into();
         let id = spec.id().to_owned();
         let ids = spec.check_ids();
-        let ServiceSpec {
+        let ServiceDefinition {
             mut service,
             checks,
         } = spec;
@@ -203,11 +199,10 @@ impl<'a> Draft<'a> {
 
     pub(super) fn register_check(
         &mut self,
-        spec: CheckSpec,
+        spec: CheckDefinition,
         source: Source,
     ) -> Result<(), RegistryError> {
-        let definition = &spec.definition;
-        let service = definition.service_id.clone().unwrap_or_default();
+        let service = spec.service_id.clone().unwrap_or_default();
         let record = RecordId::service(&service);
         let name = match self.entry(&record) {
             Some(entry) => entry.service().map_or_default(|it| it.name.clone()),
@@ -231,7 +226,7 @@ impl<'a> Draft<'a> {
         record: &RecordId,
         service_name: &str,
         id: String,
-        mut spec: CheckSpec,
+        mut spec: CheckDefinition,
         source: Source,
     ) -> Result<(), RegistryError> {
         check_id("check", &id)?;
@@ -241,7 +236,7 @@ impl<'a> Draft<'a> {
                  another ID"
             )));
         }
-        let definition = &mut spec.definition;
+        let definition = &mut spec;
         if source == Source::Program && matches!(definition.probe, Probe::Script { .. }) {
             return Err(RegistryError::ScriptFromProgram(id));
         }
@@ -261,7 +256,7 @@ impl<'a> Draft<'a> {
             return Err(RegistryError::UnknownService(record.service.clone()));
         };
         let before = entry.defined.remove(&id).zip(entry.check(&id).cloned());
-        let definition = &spec.definition;
+        let definition = &spec;
         let kind = spec.kind();
         let is_same = before
             .as_ref()
@@ -362,7 +357,7 @@ impl<'a> Draft<'a> {
         // run again.
         let defined = entry.defined.get(check);
         if defined.is_some_and(|defined| {
-            defined.announced.is_some() && matches!(defined.spec.definition.probe, Probe::Ttl(_))
+            defined.announced.is_some() && matches!(defined.spec.probe, Probe::Ttl(_))
         }) {
             self.unsaved.insert(home);
         }

@@ -9,7 +9,7 @@ use thane::services::{Check, Health, NodeRecord, Record, Service};
 
 use super::expiry::{DOWNTIME_MAX, Expiry, GRACE};
 use super::{Owner, Source};
-use crate::definition::{CheckSpec, Probe};
+use crate::definition::{CheckDefinition, Probe};
 
 /// A service with its checks, or a node with its node checks.
 #[derive(Debug, Clone)]
@@ -40,7 +40,7 @@ pub(super) enum About {
 #[derive(Debug, Clone)]
 pub(crate) struct Defined {
     /// The check's settings, with the default ID, name and service filled in.
-    pub(crate) spec: Arc<CheckSpec>,
+    pub(crate) spec: Arc<CheckDefinition>,
     pub(super) source: Source,
     /// Whether the status is an actual result rather than the initial status from the definition.
     pub(crate) has_result: bool,
@@ -196,7 +196,7 @@ impl Entry {
     pub(super) fn grant_grace(&mut self, now: SystemTime) -> bool {
         let ids: Vec<_> = self.expiring(GRACE).cloned().collect();
         for (_, defined) in self.defined.iter_mut().filter(|(id, _)| ids.contains(id)) {
-            if let Probe::Ttl(ttl) = defined.spec.definition.probe {
+            if let Probe::Ttl(ttl) = defined.spec.probe {
                 defined.expiry = Some(Expiry::after(ttl.min(GRACE), now));
                 defined.has_had_grace = true;
             }
@@ -262,7 +262,7 @@ impl Entry {
 impl Defined {
     /// Restarts the TTL, if the check has one. Returns whether the expiry has to be saved again.
     pub(super) fn renew(&mut self, now: SystemTime) -> bool {
-        let Probe::Ttl(ttl) = self.spec.definition.probe else {
+        let Probe::Ttl(ttl) = self.spec.probe else {
             return false;
         };
         if !std::mem::take(&mut self.has_had_grace)
@@ -281,16 +281,16 @@ impl Defined {
     }
 
     fn alias_target(&self) -> Option<&str> {
-        match &self.spec.definition.probe {
+        match &self.spec.probe {
             Probe::Alias { service_id } => Some(service_id),
             _ => None,
         }
     }
 
     #[cfg(test)]
-    pub(crate) fn for_test(spec: impl Into<CheckSpec>) -> Self {
+    pub(crate) fn for_test(spec: CheckDefinition) -> Self {
         Self {
-            spec: Arc::new(spec.into()),
+            spec: Arc::new(spec),
             source: Source::Program,
             has_result: false,
             announced: None,

@@ -3,7 +3,7 @@
 use thane::access::{Kind, Need};
 
 use super::{Registry, maintenance};
-use crate::definition::{CheckSpec, Probe, ServiceSpec};
+use crate::definition::{CheckDefinition, Probe, ServiceDefinition};
 
 impl Registry {
     /// The permission to change a service or its checks: `service` write on its name. An empty ID
@@ -25,8 +25,8 @@ impl Registry {
     /// they would replace.
     pub fn needs_to_register(
         &self,
-        services: &[ServiceSpec],
-        checks: &[CheckSpec],
+        services: &[ServiceDefinition],
+        checks: &[CheckDefinition],
     ) -> Vec<Need<'static>> {
         let mut needs = Vec::new();
         for spec in services {
@@ -41,7 +41,7 @@ impl Registry {
             );
         }
         for spec in checks {
-            let service_id = spec.definition.service_id.as_deref().unwrap_or_default();
+            let service_id = spec.service_id.as_deref().unwrap_or_default();
             if services.iter().all(|service| service.id() != service_id) {
                 needs.push(self.need_to_change_service(service_id));
             }
@@ -53,7 +53,7 @@ impl Registry {
             .chain(checks)
         {
             // An alias reveals the health of another service.
-            if let Probe::Alias { service_id } = &spec.definition.probe
+            if let Probe::Alias { service_id } = &spec.probe
                 && services.iter().all(|service| service.id() != service_id)
             {
                 needs.push(Need::read(Kind::Service, self.name_of_service(service_id)));

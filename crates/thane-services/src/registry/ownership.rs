@@ -15,7 +15,7 @@ use super::draft::Draft;
 use super::entry::Entry;
 use super::maintenance::is_maintenance;
 use super::{Disk, ExistingChecks, Registry, RegistryError, Source};
-use crate::definition::{Probe, ServiceSpec};
+use crate::definition::{Probe, ServiceDefinition};
 
 const CLOSED: &str =
     "The process exited or closed its connection to the agent without deregistering";
@@ -51,7 +51,7 @@ pub struct Claim {
 pub struct Attachment {
     registry: Registry,
     owner: Owner,
-    spec: Arc<ServiceSpec>,
+    spec: Arc<ServiceDefinition>,
 }
 
 /// How an owner has gone.
@@ -70,7 +70,7 @@ impl Registry {
     /// If the service has no TTL check, or as for [`Registry::register_service`].
     pub async fn claim(
         &self,
-        spec: &ServiceSpec,
+        spec: &ServiceDefinition,
         owner: Option<Owner>,
     ) -> Result<Claim, RegistryError> {
         let Some(ttl) = ttl_checks(spec).map(|(_, ttl)| ttl).min() else {
@@ -109,7 +109,7 @@ impl Registry {
     }
 
     /// Records that an owner has an open connection.
-    pub fn attach(&self, spec: ServiceSpec, owner: Owner) -> Attachment {
+    pub fn attach(&self, spec: ServiceDefinition, owner: Owner) -> Attachment {
         let spec = Arc::new(spec);
         self.0
             .shared
@@ -150,7 +150,7 @@ impl Attachment {
         let owner = self.owner;
         drop(self);
         let is_same =
-            |(other, spec): &(Owner, Arc<ServiceSpec>)| *other == owner && spec.id() == id;
+            |(other, spec): &(Owner, Arc<ServiceDefinition>)| *other == owner && spec.id() == id;
         if registry.0.shared.state().attached.iter().any(is_same) {
             return;
         }
@@ -171,7 +171,11 @@ impl Drop for Attachment {
 }
 
 impl Draft<'_> {
-    fn claim(&mut self, spec: &ServiceSpec, known: Option<Owner>) -> Result<Claim, RegistryError> {
+    fn claim(
+        &mut self,
+        spec: &ServiceDefinition,
+        known: Option<Owner>,
+    ) -> Result<Claim, RegistryError> {
         let entry = self.entry(&RecordId::service(spec.id()));
         let current = entry.and_then(|entry| entry.owner);
         let owner = known.unwrap_or_else(|| {
@@ -198,7 +202,7 @@ impl Draft<'_> {
         Ok(Claim { owner, is_active })
     }
 
-    fn pass_ttls(&mut self, spec: &ServiceSpec) {
+    fn pass_ttls(&mut self, spec: &ServiceDefinition) {
         for (check, _) in ttl_checks(spec) {
             self.set_result(&check, Health::Passing, String::new());
             let renewed = self.renew(&check, SystemTime::now());
@@ -255,7 +259,11 @@ impl Draft<'_> {
         }
     }
 
-    fn register_for(&mut self, owner: Owner, spec: &ServiceSpec) -> Result<(), RegistryError> {
+    fn register_for(
+        &mut self,
+        owner: Owner,
+        spec: &ServiceDefinition,
+    ) -> Result<(), RegistryError> {
         self.register_service(spec.clone(), ExistingChecks::Replace, Source::Program)?;
         if let Some(entry) = self.edit(&RecordId::service(spec.id())) {
             entry.owner = Some(owner);
@@ -279,14 +287,14 @@ impl Entry {
     fn ttl_checks(&self) -> impl Iterator<Item = &String> {
         self.defined
             .iter()
-            .filter(|(_, it)| matches!(it.spec.definition.probe, Probe::Ttl(_)))
+            .filter(|(_, it)| matches!(it.spec.probe, Probe::Ttl(_)))
             .map(|(id, _)| id)
     }
 }
 
-fn ttl_checks(spec: &ServiceSpec) -> impl Iterator<Item = (String, Duration)> + Send {
+fn ttl_checks(spec: &ServiceDefinition) -> impl Iterator<Item = (String, Duration)> + Send {
     let checks = spec.check_ids().into_iter().zip(&spec.checks);
-    checks.filter_map(|(id, check)| match check.definition.probe {
+    checks.filter_map(|(id, check)| match check.probe {
         Probe::Ttl(ttl) => Some((id, ttl)),
         _ => None,
     })

@@ -8,9 +8,7 @@ use thane::services::{Record, Write};
 use super::draft::{Draft, write};
 use super::outputs::Outputs;
 use super::{Disk, ExistingChecks, Registry, RegistryError, Source, State};
-use crate::definition::{
-    CheckDefinition, CheckSpec, Located, Problem, ServiceDefinition, ServiceSpec, Specs,
-};
+use crate::definition::{CheckDefinition, Definitions, Located, Problem, ServiceDefinition};
 
 impl Registry {
     /// Atomically replaces everything that came from definition files. Unchanged checks keep their
@@ -18,26 +16,21 @@ impl Registry {
     ///
     /// # Errors
     /// If a definition is invalid, or the change could not be written.
-    pub async fn load(&self, specs: Specs) -> Result<(), RegistryError> {
-        let services = specs
+    pub async fn load(&self, definitions: Definitions) -> Result<(), RegistryError> {
+        let services = definitions
             .services
             .into_iter()
             .map(|service| service.definition)
             .collect();
-        let checks = specs
+        let checks = definitions
             .checks
             .into_iter()
             .map(|check| check.definition)
             .collect();
-        self.0
-            .shared
-            .change(Disk::Awaited, |draft| {
-                draft.reload::<ServiceSpec>(services, checks)
-            })
-            .await
+        self.reload(services, checks).await
     }
 
-    /// Like [`Registry::load`], but for plain definitions.
+    /// Like [`Registry::load`], but for definitions without their locations.
     ///
     /// # Errors
     /// The same as for [`Registry::load`].
@@ -46,7 +39,6 @@ impl Registry {
         services: Vec<ServiceDefinition>,
         checks: Vec<CheckDefinition>,
     ) -> Result<(), RegistryError> {
-        let checks = checks.into_iter().map(Into::into).collect();
         self.0
             .shared
             .change(Disk::Awaited, |draft| draft.reload(services, checks))
@@ -57,7 +49,7 @@ impl Registry {
     /// that has no other registrations.
     ///
     /// This drafts the same change, but does not apply it, so it needs no node and runs no checks.
-    pub fn validate(specs: Specs) -> Vec<Problem> {
+    pub fn validate(definitions: Definitions) -> Vec<Problem> {
         let state = State::default();
         let mut draft = Draft::new(&state);
         let mut problems = Vec::new();
@@ -71,7 +63,7 @@ impl Registry {
         };
         let mut last_place = String::new();
         let mut places = BTreeMap::new();
-        for Located { definition, place } in specs.services {
+        for Located { definition, place } in definitions.services {
             places.insert(definition.service.id.clone(), place.clone());
             report(
                 &place,
@@ -79,8 +71,8 @@ impl Registry {
             );
             last_place = place;
         }
-        for Located { definition, place } in specs.checks {
-            let service = definition.definition.service_id.clone().unwrap_or_default();
+        for Located { definition, place } in definitions.checks {
+            let service = definition.service_id.clone().unwrap_or_default();
             places.entry(service).or_insert_with(|| place.clone());
             report(&place, draft.register_check(definition, Source::File));
             last_place = place;
@@ -135,14 +127,14 @@ fn within(what: &str, value: usize, max: usize) -> Result<(), RegistryError> {
 }
 
 impl Draft<'_> {
-    pub(super) fn reload<S: Into<ServiceSpec>>(
+    pub(super) fn reload(
         &mut self,
-        services: Vec<S>,
-        checks: Vec<CheckSpec>,
+        services: Vec<ServiceDefinition>,
+        checks: Vec<CheckDefinition>,
     ) -> Result<(), RegistryError> {
         let mut present = BTreeSet::new();
-        for definition in services.into_iter().map(Into::into) {
-            let id = ServiceSpec::id(&definition).to_owned();
+        for definition in services {
+            let id = definition.id().to_owned();
             if !present.insert(id.clone()) {
                 return Err(RegistryError::Invalid(format!(
                     "two services have the ID {id:?}; give one of them another \"id\""

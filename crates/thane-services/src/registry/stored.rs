@@ -16,7 +16,7 @@ use super::entry::{About, Defined, Entry};
 use super::expiry::{DOWNTIME_MAX, Expiry};
 use super::{Owner, RegistryError, Source};
 use crate::checks::prefix;
-use crate::definition::{CheckDefinition, CheckOptions, CheckSpec};
+use crate::definition::{CheckDefinition, CheckOptions};
 
 /// The version of the stored format. If you change the meaning of a field, increment this and keep
 /// reading older versions.
@@ -93,7 +93,7 @@ impl Entry {
     /// Without `output_bytes_max`, no outputs are included.
     fn serialize(&self, output_bytes_max: Option<usize>) -> Result<Bytes, RegistryError> {
         let checks = self.defined.iter().map(|(id, defined)| StoredCheck {
-            definition: defined.spec.definition.clone(),
+            definition: CheckDefinition::clone(&defined.spec),
             options: defined.spec.options.clone(),
             is_from_file: defined.source == Source::File,
             has_result: defined.has_result,
@@ -161,9 +161,9 @@ impl Entry {
                 .zip(output)
                 .map(|(check, output)| std::mem::replace(&mut check.output, output));
             let source = source(is_from_file);
-            let spec = Arc::new(CheckSpec {
-                definition,
+            let spec = Arc::new(CheckDefinition {
                 options,
+                ..definition
             });
             defined.insert(
                 id,

@@ -38,6 +38,7 @@ fn check(id: Option<&str>, probe: Probe) -> CheckDefinition {
         success_before_passing: 0,
         failures_before_critical: 0,
         deregister_after: None,
+        options: crate::definition::CheckOptions::default(),
     }
 }
 
@@ -1153,7 +1154,7 @@ async fn options_and_placement_survive_a_restart() {
     let (node, registry) = registry().await;
     let body = br#"{"Name": "web", "SocketPath": "/s", "Locality": {"Region": "eu"}, "Check": {"H2PING": "127.0.0.1:1", "Interval": "1h",
         "TLSServerName": "shop", "DisableRedirects": true, "FailuresBeforeWarning": 1, "FailuresBeforeCritical": 2}}"#;
-    let spec = request::service_spec(body).unwrap();
+    let spec = request::service(body).unwrap();
     registry
         .register_service(spec.clone(), ExistingChecks::Keep, Source::Program)
         .await
@@ -1247,8 +1248,8 @@ proptest::proptest! {
             // Steps that name a missing service are rejected, and change nothing.
             apply(&mut state, |draft| match action {
                 0 | 1 => _ = draft.register_service(web(["a", "b", "c"][first % 3], 1, vec![]), ExistingChecks::Keep, Source::Program),
-                2 => _ = draft.register_check(own(ttl(None).probe).into(), Source::Program),
-                3 => _ = draft.register_check(own(alias(["a", "b", "c"][second % 3]).probe).into(), Source::Program),
+                2 => _ = draft.register_check(own(ttl(None).probe), Source::Program),
+                3 => _ = draft.register_check(own(alias(["a", "b", "c"][second % 3]).probe), Source::Program),
                 4 if second == 0 => _ = draft.remove_service(service),
                 4 => draft.remove_check(&id),
                 _ if draft.definition(&id).is_some_and(|check| check.probe.kind() == "ttl") => {

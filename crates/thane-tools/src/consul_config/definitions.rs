@@ -4,8 +4,8 @@ use serde_json::{Map, json};
 use thane_config::document::{Entry, Format, Tree, Value};
 use thane_daemon::agent::is_off;
 use thane_services::Registry;
-use thane_services::definition::files::read_specs;
-use thane_services::definition::{Problem, Specs};
+use thane_services::definition::files::read;
+use thane_services::definition::{Definitions, Problem};
 
 use super::destination::OutputFile;
 use super::source::{File, as_text, block_entries};
@@ -54,7 +54,7 @@ impl Translation<'_> {
                 value: Value::Map(entries),
             };
             specs.push(
-                read_specs(&file.name, &file.text, &tree, Format::Json)
+                read(&file.name, &file.text, &tree, Format::Json)
                     .map_err(|problems| invalid(&problems))?,
             );
             if own_services
@@ -67,17 +67,17 @@ impl Translation<'_> {
             services.extend(own_services.iter().map(to_json));
             checks.extend(own_checks.iter().map(to_json));
         }
-        let specs = Specs::merged(specs);
+        let specs = Definitions::merged(specs);
         let named = specs
             .services
             .iter()
             .map(|it| (format!("service {}", it.definition.service.id), &it.place));
-        let named = named.chain(specs.checks.iter().map(|it| {
-            (
-                format!("check {}", it.definition.definition.name),
-                &it.place,
-            )
-        }));
+        let named = named.chain(
+            specs
+                .checks
+                .iter()
+                .map(|it| (format!("check {}", it.definition.name), &it.place)),
+        );
         for (name, place) in named {
             let line = place
                 .rsplit_once(':')

@@ -191,7 +191,7 @@ fn respond(view: &View, request: &Bytes) -> Bytes {
         Request::Digest { digest, .. } => Response::Digest {
             is_same: digest == contents.digest(),
             is_current: true,
-            forgets: Forgetting::Never,
+            forgets: Forgets,
         },
         Request::Sums { first, sums, .. } => session::offer(&contents, first, &sums),
         Request::Trade { records, wanted } => {
@@ -329,12 +329,12 @@ fn the_first_format_is_unchanged() {
         wire::encode(&Message::Compare(summary)),
         wire::encode(&Request::Digest {
             digest: [7; 16],
-            forgets: Forgetting::Never,
+            forgets: Forgets,
         }),
         wire::encode(&Request::Sums {
             first: 255,
             sums: vec![[7; 16]],
-            forgets: Forgetting::Never,
+            forgets: Forgets,
         }),
         wire::encode(&Request::Trade {
             records: Vec::new(),
@@ -343,7 +343,7 @@ fn the_first_format_is_unchanged() {
         wire::encode(&Response::Digest {
             is_same: false,
             is_current: true,
-            forgets: Forgetting::Never,
+            forgets: Forgets,
         }),
         wire::encode(&Response::Offer {
             last: 9,

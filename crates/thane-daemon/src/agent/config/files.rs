@@ -9,7 +9,7 @@ use thane_api::exposure::Exposure;
 use thane_config::document::folder::{self, FILE_BYTES_MAX, contents};
 use thane_config::document::{self, Format, place};
 use thane_services::definition::files as definitions;
-use thane_services::definition::files::{Problem, Specs, has_definitions};
+use thane_services::definition::files::{Definitions, Problem, has_definitions};
 use thane_term::hostport::error_text;
 use thane_wire::text;
 
@@ -59,14 +59,14 @@ impl fmt::Display for Rejected {
 }
 
 /// The contents of a file: either settings or definitions, never both.
-type Contents = (Layer, Specs);
+type Contents = (Layer, Definitions);
 
 /// Reads files and the files in directories, in the given order. Returns their settings, and the
 /// services and checks that they define.
 ///
 /// # Errors
 /// The message for the first file that cannot be used.
-pub(super) fn read(paths: &[String]) -> anyhow::Result<(Vec<Layer>, Specs)> {
+pub(super) fn read(paths: &[String]) -> anyhow::Result<(Vec<Layer>, Definitions)> {
     combine(paths.iter().flat_map(|path| read_path(path)))
 }
 
@@ -74,7 +74,9 @@ pub(super) fn read(paths: &[String]) -> anyhow::Result<(Vec<Layer>, Specs)> {
 ///
 /// # Errors
 /// The message for the first file that cannot be used.
-pub(super) fn read_contents(files: &[(String, Vec<u8>)]) -> anyhow::Result<(Vec<Layer>, Specs)> {
+pub(super) fn read_contents(
+    files: &[(String, Vec<u8>)],
+) -> anyhow::Result<(Vec<Layer>, Definitions)> {
     combine(
         files
             .iter()
@@ -84,7 +86,7 @@ pub(super) fn read_contents(files: &[(String, Vec<u8>)]) -> anyhow::Result<(Vec<
 
 fn combine(
     files: impl Iterator<Item = Result<Contents, Rejected>>,
-) -> anyhow::Result<(Vec<Layer>, Specs)> {
+) -> anyhow::Result<(Vec<Layer>, Definitions)> {
     let files: Result<(Vec<_>, Vec<_>), _> = files.collect();
     let (mut layers, defined) = files?;
     // Merging two hosts' files would give the agent one host's name and the other's token.
@@ -103,7 +105,7 @@ fn combine(
              this host"
         );
     }
-    let mut defined = Specs::merged(defined);
+    let mut defined = Definitions::merged(defined);
     let mut notes = Layer::default();
     for note in defined.notes.drain(..) {
         notes.warnings.push(format!("Warning: {note}"));
@@ -129,7 +131,7 @@ fn read_path(given: &str) -> Vec<Result<Contents, Rejected>> {
             nothing.warnings.push(format!(
                 "Warning: '{path}' contains no *.json, *.hcl or *.toml files, so it has no effect"
             ));
-            vec![Ok((nothing, Specs::default()))]
+            vec![Ok((nothing, Definitions::default()))]
         }
         Ok((_, files)) => files.iter().map(|file| read_file(file)).collect(),
         Err(error) => vec![Err(error.to_string().into())],
@@ -180,7 +182,7 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents,
     let format = Format::of(Path::new(shown)).unwrap_or(Format::Json);
     let tree = document::parse(text, format).map_err(|error| error.in_file(shown, text))?;
     if has_definitions(&tree, format) {
-        let defined = definitions::read_specs(shown, text, &tree, format).map_err(|problems| {
+        let defined = definitions::read(shown, text, &tree, format).map_err(|problems| {
             Rejected::Definitions {
                 file: shown.to_owned(),
                 problems,
@@ -220,7 +222,7 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents,
             .empty_key_sources
             .push(format!("{key} at {}", place(shown, text, at)));
     }
-    Ok((layer, Specs::default()))
+    Ok((layer, Definitions::default()))
 }
 
 /// Formats Serf's messages, followed by the position and suggested fix for each.

@@ -24,7 +24,7 @@ fn everything<T: AsRef<[u8]>>(
     files: &[(&str, T)],
     order: &[&str],
     flags: &[&str],
-) -> Result<(Layer, Specs), String> {
+) -> Result<(Layer, Definitions), String> {
     let directory = tempdir().unwrap();
     for (name, text) in files {
         let path = directory.path().join(name);
@@ -483,7 +483,7 @@ fn definition_files_do_not_affect_settings() {
         .map(|it| &*it.definition.service.name)
         .collect();
     assert_eq!(
-        (&*names, &*definitions.checks[0].definition.definition.name),
+        (&*names, &*definitions.checks[0].definition.name),
         (&["db", "web"][..], "disk")
     );
     assert!(

@@ -67,7 +67,7 @@ async fn register(
     ApiRequest { api, principal, .. }: ApiRequest,
     Content(body): Content,
 ) -> Result<(), ApiError> {
-    let definition = request::check_spec(&body)?;
+    let definition = request::check(&body)?;
     if principal.is_checked() {
         principal.require_all(
             &api.registry()

@@ -67,7 +67,7 @@ async fn register(
     }: ApiRequest,
     Content(body): Content,
 ) -> Result<(), ApiError> {
-    let definition = request::service_spec(&body)?;
+    let definition = request::service(&body)?;
     if principal.is_checked() {
         principal.require_all(
             &api.registry()

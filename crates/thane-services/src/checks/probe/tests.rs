@@ -22,6 +22,7 @@ fn check(probe: Probe, timeout: Duration) -> CheckDefinition {
         success_before_passing: 0,
         failures_before_critical: 0,
         deregister_after: None,
+        options: crate::definition::CheckOptions::default(),
     }
 }
 
@@ -41,7 +42,7 @@ async fn run(probe: Probe) -> (Health, String) {
 }
 
 async fn run_for(probe: Probe, timeout: Duration) -> (Health, String) {
-    result(&Probes::new(), &check(probe, timeout).into()).await
+    result(&Probes::new(), &check(probe, timeout)).await
 }
 
 /// Runs a check that is defined by these request keys.
@@ -49,11 +50,11 @@ async fn run_json(keys: &str) -> (Health, String) {
     result(&Probes::new(), &spec(keys)).await
 }
 
-fn spec(keys: &str) -> CheckSpec {
-    request::check_spec(format!(r#"{{"Name": "c", "Interval": "1s", {keys}}}"#).as_bytes()).unwrap()
+fn spec(keys: &str) -> CheckDefinition {
+    request::check(format!(r#"{{"Name": "c", "Interval": "1s", {keys}}}"#).as_bytes()).unwrap()
 }
 
-async fn result(probes: &Probes, check: &CheckSpec) -> (Health, String) {
+async fn result(probes: &Probes, check: &CheckDefinition) -> (Health, String) {
     match probes.run(check, &mut Pace::Unknown).await {
         Outcome::Result(health, output) => (health, output),
         not_run => panic!("the probe could not run: {not_run:?}"),

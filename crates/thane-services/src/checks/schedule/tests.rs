@@ -18,6 +18,7 @@ fn defined(id: &str, probe: Probe) -> Defined {
         success_before_passing: 0,
         failures_before_critical: 0,
         deregister_after: None,
+        options: crate::definition::CheckOptions::default(),
     })
 }
 
@@ -150,7 +151,7 @@ async fn a_probe_that_could_not_run_is_retried_before_its_interval() {
     let mut schedule = Schedule::default();
     let hourly = CheckDefinition {
         interval: Duration::from_secs(3600),
-        ..tcp("a").spec.definition.clone()
+        ..CheckDefinition::clone(&tcp("a").spec)
     };
     schedule.set(&Defined::for_test(hourly), Health::Passing, at(0));
     let mut published = Vec::new();

@@ -16,6 +16,7 @@ fn check(probe: Probe) -> CheckDefinition {
         success_before_passing: 0,
         failures_before_critical: 0,
         deregister_after: None,
+        options: crate::definition::CheckOptions::default(),
     }
 }
 
@@ -89,9 +90,7 @@ fn results_count_when_there_are_enough_in_a_row() {
         };
         let mut state = CheckState::new(&rules, Critical, false, at(0));
         for (step, (result, expected)) in steps.into_iter().enumerate() {
-            let counts = state
-                .probed(&rules.clone().into(), result, at(step as u64))
-                .is_some();
+            let counts = state.probed(&rules, result, at(step as u64)).is_some();
             assert_eq!(
                 (state.health, counts),
                 (expected, expected == result),
@@ -103,13 +102,13 @@ fn results_count_when_there_are_enough_in_a_row() {
 
 #[test]
 fn failures_cause_a_warning_before_they_are_critical() {
-    let mut rules = CheckSpec::from(CheckDefinition {
+    let mut rules = CheckDefinition {
         success_before_passing: 2,
         failures_before_critical: 4,
         ..tcp()
-    });
+    };
     rules.options.failures_before_warning = Some(2);
-    let mut state = CheckState::new(&rules.definition, Passing, true, at(0));
+    let mut state = CheckState::new(&rules, Passing, true, at(0));
     let steps = [
         (Critical, None),
         (Critical, Some(Warning)),
@@ -134,12 +133,12 @@ fn failures_cause_a_warning_before_they_are_critical() {
 #[test]
 fn probes_that_cannot_run_become_failures_but_never_deregister() {
     let deregister_after = Some(Duration::from_secs(60));
-    let rules = CheckSpec::from(CheckDefinition {
+    let rules = CheckDefinition {
         failures_before_critical: 2,
         deregister_after,
         ..tcp()
-    });
-    let mut state = CheckState::new(&rules.definition, Passing, true, at(0));
+    };
+    let mut state = CheckState::new(&rules, Passing, true, at(0));
     for _ in 0..2 {
         let outcomes = [1, 2, 3, 4].map(|second| state.not_run(&rules, at(second)));
         assert_eq!(
@@ -151,7 +150,7 @@ fn probes_that_cannot_run_become_failures_but_never_deregister() {
                 NotRun::Failed(Some(Critical))
             ]
         );
-        assert_eq!(state.deadline(&rules.definition), None);
+        assert_eq!(state.deadline(&rules), None);
         assert_eq!(state.probed(&rules, Passing, at(5)), Some(Passing));
     }
 }
@@ -197,16 +196,16 @@ fn a_service_is_deregistered_after_at_least_a_minute() {
             None,
             "the check is not known to be critical yet"
         );
-        state.probed(&rules.clone().into(), Critical, at(10));
-        state.probed(&rules.clone().into(), Critical, at(20));
+        state.probed(&rules, Critical, at(10));
+        state.probed(&rules, Critical, at(20));
         assert_eq!(
             state.deadline(&rules),
             Some(at(10 + expected)),
             "after {after} s"
         );
-        state.probed(&rules.clone().into(), Passing, at(30));
+        state.probed(&rules, Passing, at(30));
         assert_eq!(state.deadline(&rules), None);
-        state.probed(&rules.clone().into(), Critical, at(40));
+        state.probed(&rules, Critical, at(40));
         assert_eq!(state.poll(&rules, at(39 + expected)), None);
         assert_eq!(state.poll(&rules, at(40 + expected)), Some(Due::Deregister));
         assert_eq!(
@@ -263,7 +262,7 @@ proptest! {
         let mut state = CheckState::new(&rules, Critical, false, at(0));
         let mut expected = results[0];
         for (index, result) in results.iter().enumerate() {
-            state.probed(&rules.clone().into(), *result, at(index as u64));
+            state.probed(&rules, *result, at(index as u64));
             let same_side = |health: &&Health| (**health == Critical) == (*result == Critical);
             let in_a_row = results[..=index].iter().rev().take_while(same_side).count() as u32;
             let wanted = if *result == Critical { critical } else { passing };
