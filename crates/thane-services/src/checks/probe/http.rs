@@ -9,8 +9,7 @@ mod response;
 mod url;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::iter;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -40,9 +39,9 @@ const SENSITIVE_HEADERS: [&str; 4] = ["Authorization", "Cookie", "Cookie2", "WWW
 /// Headers whose values are no secrets, and occur in responses for other reasons.
 const PUBLIC_HEADERS: [&str; 4] = ["Accept", "Content-Type", "Host", "User-Agent"];
 /// Shorter values, such as `true`, occur in responses by chance, and are too short for a token.
-const SECRET_BYTES_MIN: usize = 8;
+const SECRET_BYTES_MIN: usize = 6;
 /// What replaces a secret in a check's output. It is no longer than any secret.
-const HIDDEN: &str = "<hidden>";
+const HIDDEN: &str = "<...>";
 
 /// The HTTP settings of a check.
 #[derive(Debug, Clone, Copy)]
@@ -55,37 +54,44 @@ pub(super) struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Hides the parts of this request that a response repeats, as error pages do.
-    fn without_echoes(&self, response: &str) -> String {
+    /// The parts of this request that may be secret.
+    fn secrets(&self) -> Vec<String> {
         let query = self.url.split_once('?').map_or("", |(_, query)| query);
         let query = query.split('#').next().unwrap_or_default();
-        let values = query.split('&').filter_map(|pair| pair.split_once('='));
-        let in_query = (query.split('&').chain(values.map(|(_, value)| value))).flat_map(|part| {
-            [
-                part.to_owned(),
-                percent_decode_str(part).decode_utf8_lossy().into_owned(),
-            ]
-        });
-        let headers = self.header.iter();
-        let headers = headers.filter(|(name, _)| !is_one_of(name, &PUBLIC_HEADERS));
-        // A server may repeat a token without the `Bearer` before it.
-        let in_headers = (headers.flat_map(|(_, values)| values))
-            .flat_map(|value| iter::once(value.trim()).chain(value.split([' ', ';', '='])))
-            .map(str::to_owned);
-        let credentials = Url::parse(self.url).ok().and_then(|url| url.credentials());
-        let in_credentials = credentials.into_iter().flat_map(|plain| {
-            [
-                STANDARD.encode(&plain),
-                String::from_utf8_lossy(&plain).into_owned(),
-            ]
-        });
-        let mut secrets: Vec<_> = (in_query.chain(in_headers).chain(in_credentials))
-            .filter(|secret| secret.len() >= SECRET_BYTES_MIN)
+        let values = query
+            .split('&')
+            .map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
+        let mut secrets = Vec::new();
+        for value in values {
+            secrets.push(value.to_owned());
+            secrets.push(percent_decode_str(value).decode_utf8_lossy().into_owned());
+        }
+        for (name, values) in self.header {
+            if !is_one_of(name, &PUBLIC_HEADERS) {
+                secrets.extend(values.iter().map(|value| value.trim().to_owned()));
+            }
+        }
+        if let Some(plain) = Url::parse(self.url).ok().and_then(|url| url.credentials()) {
+            secrets.push(STANDARD.encode(&plain));
+            secrets.push(String::from_utf8_lossy(&plain).into_owned());
+        }
+        secrets.push(self.body.to_owned());
+        secrets
+    }
+
+    /// Hides the secrets that a response repeats, as error pages do. A server may escape them, which
+    /// leaves only their runs of letters and digits intact, so those are hidden too.
+    fn without_echoes(&self, response: &str) -> String {
+        let secrets = self.secrets();
+        let runs = (secrets.iter()).flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric()));
+        let parts = secrets.iter().map(String::as_str).chain(runs);
+        // The longest come first, because they may contain others.
+        let parts: BTreeSet<_> = parts
+            .filter(|part| part.len() >= SECRET_BYTES_MIN)
+            .map(|part| (Reverse(part.len()), part))
             .collect();
-        // One secret may contain another.
-        secrets.sort_by_key(|secret| Reverse(secret.len()));
-        secrets.iter().fold(response.to_owned(), |text, secret| {
-            text.replace(secret, HIDDEN)
+        parts.iter().fold(response.to_owned(), |text, (_, part)| {
+            text.replace(part, HIDDEN)
         })
     }
 }
@@ -287,24 +293,28 @@ mod tests {
         let header = [
             ("Authorization", "Bearer 0123456789"),
             ("Accept", "application/json"),
+            ("X-Key", "AbCdEf12/GhIjKl+9="),
         ];
         let header = header.map(|(name, value)| (name.to_owned(), vec![value.to_owned()]));
         let call = Call {
             url: "http://me:password@db/health?full=true&token=open%20sesame&pin=1234#top",
             method: "GET",
             header: &header.into(),
-            body: "",
+            body: r#"{"pin": "correct-horse"}"#,
             follows_redirects: true,
         };
         for (response, shown) in [
             (
                 "no /health?token=open%20sesame&pin=1234",
-                "no /health?<hidden>&<hidden>",
+                "no /health?token=<...>&pin=1234",
             ),
-            (r#"{"token": "open sesame"}"#, r#"{"token": "<hidden>"}"#),
-            ("Bearer 0123456789 expired", "<hidden> expired"),
-            ("0123456789 expired", "<hidden> expired"),
-            ("Basic bWU6cGFzc3dvcmQ=", "Basic <hidden>"),
+            (r#"{"token": "open sesame"}"#, r#"{"token": "<...>"}"#),
+            ("Bearer 0123456789 expired", "<...> expired"),
+            ("0123456789 expired", "<...> expired"),
+            ("Basic bWU6cGFzc3dvcmQ=", "Basic <...>"),
+            (r"AbCdEf12\/GhIjKl+9=", r"<...>\/<...>+9="),
+            ("%3DAbCdEf12%2FGhIjKl%2B9", "%3D<...>%2F<...>%2B9"),
+            (r#"{"pin":"correct-horse"}"#, r#"{"pin":"<...>-horse"}"#),
             ("true application/json", "true application/json"),
         ] {
             assert_eq!(call.without_echoes(response), shown);
