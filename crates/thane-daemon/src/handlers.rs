@@ -70,17 +70,24 @@ pub(crate) struct HandlerSpec {
     timing: Timing,
 }
 
-/// The error for a handler with an invalid filter.
+/// The error for a handler with an invalid filter. It omits the script, which may contain secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "Invalid event script: Event '{filter}' invoking '{script}'; valid events are {}; add \
+    "Invalid event script: Event '{filter}' in handler {position}; valid events are {}; add \
      {OWN_LANE} to run the script without waiting for other scripts, {IMMEDIATE} to run it without \
      batching events, or {RAW_INPUT} to pass it payloads without a trailing newline",
     EventFilter::SYNTAX
 )]
 pub(crate) struct InvalidHandler {
     filter: String,
-    script: String,
+    position: usize,
+}
+
+/// A script with an `=` in its arguments looks like a filter up to there.
+fn first_word(filter: &str) -> &str {
+    let start = filter.len() - filter.trim_start().len();
+    let length = filter[start..].find(char::is_whitespace);
+    length.map_or(filter, |length| &filter[..start + length])
 }
 
 impl HandlerSpec {
@@ -110,8 +117,8 @@ impl HandlerSpec {
             .collect();
         let filters =
             EventFilter::parse_list(&events.join(",")).map_err(|filter| InvalidHandler {
-                filter: filter.to_owned(),
-                script: script.to_owned(),
+                filter: first_word(filter).to_owned(),
+                position,
             })?;
         let events = Some(events.join(",")).filter(|it| !it.is_empty());
         Ok(Self {
@@ -372,23 +379,27 @@ mod tests {
     }
 
     #[test]
-    fn bad_filters_are_named_with_their_script() {
+    fn bad_filters_are_named_without_their_script() {
         for (text, message) in [
             (
                 "bogus=x.sh",
-                "Invalid event script: Event 'bogus' invoking 'x.sh'",
+                "Invalid event script: Event 'bogus' in handler 1",
             ),
             (
                 "member-join:x=y.sh",
-                "Invalid event script: Event 'member-join:x' invoking 'y.sh'",
+                "Invalid event script: Event 'member-join:x' in handler 1",
             ),
             (
                 "FOO=1 ./x.sh",
-                "Invalid event script: Event 'FOO' invoking '1 ./x.sh'",
+                "Invalid event script: Event 'FOO' in handler 1",
+            ),
+            (
+                "mysql -psecret --host=db",
+                "Invalid event script: Event 'mysql' in handler 1",
             ),
             (
                 "user, query=x",
-                "Invalid event script: Event ' query' invoking 'x'",
+                "Invalid event script: Event ' query' in handler 1",
             ),
         ] {
             let found = HandlerSpec::parse(text, 1).unwrap_err().to_string();

@@ -91,6 +91,30 @@ const DIFFERENT: &[Different] = &[
         says: "agent: shutdown complete",
     },
     Different {
+        name: "handler_bad",
+        why: "a script may contain secrets",
+        differences: &["Invalid event script"],
+        says: "' in handler 1; valid events",
+    },
+    Different {
+        name: "handler_bad_named",
+        why: "a script may contain secrets",
+        differences: &["Invalid event script"],
+        says: "' in handler 1; valid events",
+    },
+    Different {
+        name: "handler_plain_with_eq",
+        why: "a script may contain secrets",
+        differences: &["Invalid event script"],
+        says: "' in handler 1; valid events",
+    },
+    Different {
+        name: "hup_badhandler",
+        why: "a script may contain secrets",
+        differences: &["Invalid event script"],
+        says: "' in handler 1; valid events",
+    },
+    Different {
         name: "discover_banner",
         why: "an agent does not discover and join itself",
         differences: &[

@@ -68,7 +68,7 @@ async fn invalid_settings_are_rejected_with_serfs_message_and_a_fix() {
         ),
         (
             "-event-handler=bogus=x.sh",
-            "Invalid event script: Event 'bogus' invoking 'x.sh'",
+            "Invalid event script: Event 'bogus' in handler 1",
             "member-join",
         ),
         (
