@@ -16,7 +16,7 @@ impl Settings {
     /// If the settings are invalid, the directory cannot be used, or the node cannot start. Nothing
     /// is left running.
     pub async fn start_node(self, builder: Builder) -> Result<(Node, Order), Error> {
-        let builder = builder.locks(true);
+        let builder = builder.locks(true).expect_voters(&self.setup.voters);
         let node = match &self.folder {
             Some(directory) => Box::pin(thane_storage::start_node(builder, directory)).await?,
             None => Box::pin(builder.start()).await?,

@@ -33,6 +33,8 @@ pub(crate) struct PartitionCheck {
     running: Option<Box<Running>>,
     /// Silence that is found before this time began before the last partition check.
     valid_until: Time,
+    /// When the silence began that has caused the last partition check.
+    silent_since: Time,
     /// The live members that missed a partition check, and have not responded since.
     pub(crate) unreached: BTreeSet<Arc<str>>,
     /// Whether there is a result that the layers do not have yet.
@@ -94,6 +96,16 @@ impl Context {
         }
     }
 
+    /// When the members that are now unreachable were last heard from, as far as that is known.
+    #[cfg(feature = "layers")]
+    pub(crate) fn silent_since(&self) -> Time {
+        if self.partition_check.unreached.is_empty() {
+            self.last_packet
+        } else {
+            self.last_packet.min(self.partition_check.silent_since)
+        }
+    }
+
     /// Only the layers use the result.
     fn needs_partition_checks(&self) -> bool {
         let has_layers = self.changes.is_some();
@@ -116,6 +128,12 @@ impl Context {
         }
         let unreached = self.partition_check.unreached.len();
         self.partition_check.valid_until = self.now + self.config.probe_interval;
+        if unreached == 0 {
+            // A heartbeat or a probe is found missing within two intervals.
+            let delay = self.config.probe_interval * 2;
+            self.partition_check.silent_since =
+                Time::from_start(self.now.since_start().saturating_sub(delay));
+        }
         self.partition_check.running = Some(Box::new(Running {
             timer: self.timers.set(self.now, Timer::PartitionCheck),
             round: 0,

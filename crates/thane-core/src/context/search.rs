@@ -17,6 +17,8 @@ pub(crate) const SEARCH_MAX: Duration = Duration::from_secs(15);
 pub(crate) struct Search {
     /// The search through seeds, or through a join that the application has announced.
     pub(crate) seeds: Attempt,
+    /// Whether this node is one of its own seeds.
+    pub(crate) is_seed: bool,
     /// The search through the members of the previous run.
     pub(crate) rejoin: Attempt,
     /// The members of the previous run, until the service catalog no longer misses them.

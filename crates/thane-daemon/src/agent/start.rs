@@ -361,6 +361,7 @@ async fn start_node(
         .tags(tags)
         .profile(place.profile)
         .compression(settings.compression)
+        .expect_voters(&settings.order.0)
         .operator_keys(settings.operator_keys.iter().copied())
         .dns_servers(&settings.dns_servers);
     if let Some(name) = &settings.node_name {

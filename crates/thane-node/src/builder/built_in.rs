@@ -37,6 +37,7 @@ pub(super) struct BuiltIn {
     cell_gateway: bool,
     is_insecure: bool,
     voters: Option<Vec<String>>,
+    expected_voters: Vec<String>,
     operator_keys: Vec<OperatorPublicKey>,
     identity: identity::Settings,
     storage: Option<Box<dyn Storage>>,
@@ -141,6 +142,14 @@ impl Builder {
     /// keeps both.
     pub fn cell_voters(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.built_in.voters = Some(names.into_iter().map(Into::into).collect());
+        self
+    }
+
+    /// Names the voters that the node is configured with. Until a majority of them is alive, replicas
+    /// that have never caught up do not begin a new cluster.
+    #[doc(hidden)]
+    pub fn expect_voters(mut self, names: &[String]) -> Self {
+        self.built_in.expected_voters = names.to_vec();
         self
     }
 

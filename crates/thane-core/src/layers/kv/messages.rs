@@ -92,7 +92,10 @@ pub(crate) enum Part {
     },
     /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from
     /// other members.
-    Behind { has_own_data: bool },
+    Behind {
+        has_own_data: bool,
+        is_waiting: bool,
+    },
     /// The sender's [horizons](crate::migrate::v0_1_1). Only Thane 0.1.1 reads `now`.
     Timeline { now: Stamp, branches: Branches },
     /// The stamps and periods of the writes in the preceding part. Decoding moves them into those
@@ -193,7 +196,7 @@ wire! {
         17 Differ(digests),
         18 Fingerprints { writer, fingerprints: Flat<2> },
         19 Known { writer, fingerprints: Flat<2> },
-        20 Behind { has_own_data },
+        20 Behind { has_own_data, is_waiting: Last },
         21 Timeline { now, branches: Flat<2> },
         23 Stamps(stamps: Flat<2>),
         25 KeyCount(keys),
@@ -236,8 +239,16 @@ impl Part {
 }
 
 impl From<Behind> for Part {
-    fn from(Behind { has_own_data }: Behind) -> Self {
-        Self::Behind { has_own_data }
+    fn from(
+        Behind {
+            has_own_data,
+            is_waiting,
+        }: Behind,
+    ) -> Self {
+        Self::Behind {
+            has_own_data,
+            is_waiting,
+        }
     }
 }
 
@@ -246,8 +257,15 @@ impl MessagePart for Part {
         ("kv_turn", "dropped a malformed store message from a member");
 
     fn as_behind(&self) -> Option<Behind> {
-        if let Self::Behind { has_own_data } = *self {
-            Some(Behind { has_own_data })
+        if let Self::Behind {
+            has_own_data,
+            is_waiting,
+        } = *self
+        {
+            Some(Behind {
+                has_own_data,
+                is_waiting,
+            })
         } else {
             None
         }
@@ -483,7 +501,10 @@ mod tests {
         };
         let parts = vec![
             change(Some(write.clone()), &[], &[]),
-            Part::Behind { has_own_data: true },
+            Part::Behind {
+                has_own_data: true,
+                is_waiting: false,
+            },
             change(None, &[dot, dot], &[]),
             change(None, &[dot, dot], &[0, u32::MAX]),
             Part::Notice {

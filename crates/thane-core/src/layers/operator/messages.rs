@@ -33,6 +33,31 @@ pub(super) struct Summary {
     pub(super) behind: Option<bool>,
     /// Replaces `digest`. Only 0.1.4 sends it, after it has met a member of 0.1.1.
     pub(super) current: Option<Fingerprint>,
+    /// See [`Behind::is_waiting`](crate::layers::replication::Behind::is_waiting).
+    pub(super) is_waiting: bool,
+}
+
+/// The last two fields are omitted as far as they are unset.
+impl Wire for Summary {
+    fn write(&self, w: &mut Writer<'_>) {
+        self.member.write(w);
+        self.digest.write(w);
+        self.behind.write(w);
+        if self.current.is_some() || self.is_waiting {
+            self.current.write(w);
+        }
+        Last::<Plain>::write(&self.is_waiting, w);
+    }
+
+    fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
+        Ok(Self {
+            member: Wire::read(r, "member")?,
+            digest: Wire::read(r, "digest")?,
+            behind: Wire::read(r, "behind")?,
+            current: Last::<Plain>::read(r, "current")?,
+            is_waiting: Last::<Plain>::read(r, "is_waiting")?,
+        })
+    }
 }
 
 /// Says that the sender applies both kinds of checkpoints. Otherwise 0.1.4 would send it the records
@@ -100,7 +125,6 @@ pub(super) enum Response {
 
 wire! {
     enum Message { 1 Record(record), 2 Compare(summary), 3 Summary(summary) }
-    struct Summary { member, digest, behind, current: Last }
     enum Request {
         1 Digest { digest, forgets },
         2 Sums { first: Byte, sums: Most<BUCKETS>, forgets },

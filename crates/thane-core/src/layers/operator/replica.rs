@@ -354,12 +354,13 @@ impl Replica {
     }
 
     fn summary(&self, cx: &LayerContext<'_>) -> Summary {
-        let behind = self.judge.report().map(|behind| behind.has_own_data);
+        let report = self.judge.report();
         Summary {
             member: cx.own_name(),
             digest: self.view.read().digest(),
-            behind,
+            behind: report.map(|it| it.has_own_data),
             current: None,
+            is_waiting: report.is_some_and(|it| it.is_waiting),
         }
     }
 
@@ -378,7 +379,10 @@ impl Replica {
 
     /// Returns whether the peer has the same records, and reports that to the judge.
     fn matches(&mut self, summary: &Summary) -> bool {
-        let report = summary.behind.map(|has_own_data| Behind { has_own_data });
+        let report = summary.behind.map(|has_own_data| Behind {
+            has_own_data,
+            is_waiting: summary.is_waiting,
+        });
         let state = self.judge.peer_state(&summary.member, report);
         let is_same = self.view.read().digest() == summary.current.unwrap_or(summary.digest);
         if is_same {

@@ -7,7 +7,8 @@
 //!
 //! A replica that has never caught up knows nothing, so it keeps loading for as long as it expects a
 //! cluster and reaches none. Neither a member without that replica, nor other empty replicas, can
-//! stand in for seeds or voters that it has not reached.
+//! stand in for seeds or voters that it has not reached. It says that it is waiting for them, so that
+//! those replicas wait too.
 //!
 //! A node that has not run for a while has missed changes, although it has seen no member fail. Its
 //! replicas are stale until they have caught up again.
@@ -139,6 +140,8 @@ pub(crate) enum PeerState {
 pub(crate) struct Behind {
     /// Whether it may have data that no other replica has.
     pub(crate) has_own_data: bool,
+    /// Whether it has never caught up, and knows that the data is with members that it cannot reach.
+    pub(crate) is_waiting: bool,
 }
 
 /// The node's connection to the other replicas.
@@ -223,6 +226,10 @@ pub(crate) struct Judge {
     pub(crate) has_settled_losses: bool,
     /// The peers that were behind, and had nothing that this replica is missing.
     exhausted: BTreeSet<Arc<str>>,
+    /// See [`Behind::is_waiting`].
+    is_waiting: bool,
+    /// The peers that have last reported the same.
+    waiting_peers: BTreeSet<Arc<str>>,
     /// The time since which this replica has had live peers but has received no data from them.
     waiting_since: Option<Time>,
     is_copying: bool,
@@ -256,6 +263,7 @@ impl Judge {
         }
         self.has_comparison |= match state {
             PeerState::Current => !mem::replace(&mut self.has_matched, true),
+            PeerState::Behind if self.is_newcomer && self.waiting_peers.contains(peer) => false,
             PeerState::Behind => {
                 self.exhausted.len() < PEERS_MAX && self.exhausted.insert(peer.into())
             }
@@ -280,7 +288,9 @@ impl Judge {
         let has_peers = matches!(reach, Reach::Minority | Reach::Connected);
         if has_caught_up {
             self.has_loaded = true;
+            self.is_waiting = false;
             self.exhausted.clear();
+            self.waiting_peers.clear();
         }
         self.waiting_since = has_peers.then(|| self.waiting_since.unwrap_or(now));
         let is_ignored = !self.is_copying
@@ -369,20 +379,38 @@ impl Judge {
         let has_own_data = self.has_own_data || self.has_loaded;
         let is_current =
             self.verdict == Verdict::Current || self.has_loaded && self.has_settled_losses;
-        (!is_current || self.is_incomplete).then_some(Behind { has_own_data })
+        (!is_current || self.is_incomplete).then_some(Behind {
+            has_own_data,
+            is_waiting: self.is_waiting,
+        })
     }
 
     /// Returns the state of a peer whose message carried `report`.
     pub(crate) fn peer_state(&mut self, peer: &str, report: Option<Behind>) -> PeerState {
-        let Some(Behind { has_own_data }) = report else {
+        let Some(Behind {
+            has_own_data,
+            is_waiting,
+        }) = report
+        else {
             return PeerState::Current;
         };
+        self.note_waiting(peer, is_waiting);
         if !has_own_data {
             // The peer has no data that other replicas lack. A seed must not wait for a newcomer to
             // finish its copy.
             self.compared(peer, PeerState::Behind);
         }
         PeerState::Behind
+    }
+
+    /// Records whether a peer that is behind [waits](Behind::is_waiting) for other members.
+    pub(crate) fn note_waiting(&mut self, peer: &str, is_waiting: bool) {
+        if !is_waiting || !self.is_newcomer {
+            self.waiting_peers.remove(peer);
+        } else if self.waiting_peers.len() < PEERS_MAX {
+            self.waiting_peers.insert(peer.into());
+            self.exhausted.remove(peer);
+        }
     }
 
     /// Reviews the freshness if a comparison has completed.
@@ -421,14 +449,19 @@ impl Judge {
         let reach = self.reach(cx, judged);
         let before = self.verdict;
         self.note_absence(cx, reach);
+        self.is_waiting = self.awaits_others(cx, reach);
         let has_caught_up = mem::take(&mut self.has_matched)
-            || self.has_exhausted_peers(cx, judged, reach) && !self.awaits_others(cx, reach);
+            || self.has_exhausted_peers(cx, judged, reach) && !self.is_waiting;
         if self.verdict == Verdict::Loading && cx.slow_streams().next().is_some() {
             // On a slow line, even the first message of a copy can take minutes.
             self.waiting_since = None;
         }
         self.is_newcomer = is_newcomer(cx);
         self.decide(now, reach, has_caught_up);
+        if before == Verdict::Current && self.verdict == Verdict::StaleSince(now) {
+            // Noticing a partition takes seconds, which count toward the age.
+            self.verdict = Verdict::StaleSince(cx.cx.silent_since());
+        }
         // Seeds that lead to no other replica show that this one is the whole cluster.
         if self.has_loaded || reach == Reach::Alone && cx.cx.search.seeds == Attempt::Succeeded {
             remember_catching_up(cx);
@@ -496,18 +529,26 @@ impl Judge {
         }
     }
 
-    /// Whether this replica has never caught up, and knows that the data is elsewhere: with a
-    /// majority that it cannot reach, or with voters, none of which it can reach.
+    /// Whether this replica has never caught up, and knows that the data is elsewhere: behind its seeds,
+    /// with a majority that it cannot reach, or with a quorum of voters.
     fn awaits_others(&self, cx: &mut LayerContext<'_>, reach: Reach) -> bool {
         if !is_newcomer(cx) {
             return false;
         }
-        let voters = match &self.voters {
+        let known = match &self.voters {
             Some(voters) => voters.clone(),
             None => cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default(),
         };
-        let is_reached = |name: &String| cx.is_live(name) && !cx.cx.is_outdated(name);
-        reach == Reach::Minority || !voters.is_empty() && !voters.iter().any(is_reached)
+        let voters = if known.is_empty() {
+            &cx.cx.log.expected_voters
+        } else {
+            &known
+        };
+        let misses_voters =
+            !voters.is_empty() && Quorum::among(voters, cx, |_| false) != Quorum::Alive;
+        // One of the seeds has to begin a new cluster, even if the others start much later.
+        let misses_seeds = has_unanswered_seeds(cx) && !cx.cx.search.is_seed;
+        misses_seeds || misses_voters || reach == Reach::Minority
     }
 
     fn has_exhausted_peers(&self, cx: &LayerContext<'_>, judged: Judged, reach: Reach) -> bool {
@@ -540,11 +581,7 @@ impl Judge {
             return Reach::Searching;
         }
         let progress = cx.cx.search_progress();
-        let awaits_seeds = is_newcomer(cx)
-            && matches!(
-                cx.cx.search.seeds,
-                Attempt::Pending { .. } | Attempt::Failed
-            );
+        let awaits_seeds = is_newcomer(cx) && has_unanswered_seeds(cx);
         let found_no_member = (progress.has_failed || progress.deadline.is_some())
             && (awaits_seeds || !cx.cx.detector_has_peers());
         if lost == 0 && (self.has_loaded || !found_no_member) {
@@ -597,6 +634,12 @@ fn is_newcomer(cx: &LayerContext<'_>) -> bool {
     let search = &cx.cx.search;
     let expects_cluster = [search.seeds, search.rejoin] != [Attempt::NotConfigured; 2];
     expects_cluster && !search.caught_up.contains(&cx.number)
+}
+
+fn has_unanswered_seeds(cx: &LayerContext<'_>) -> bool {
+    // A seed in another cell rejects the join, but it was reached.
+    let seeds = cx.cx.search.seeds;
+    matches!(seeds, Attempt::Pending { .. } | Attempt::Failed) && !cx.cx.fleet.has_met_other_cell
 }
 
 fn remember_catching_up(cx: &mut LayerContext<'_>) {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use thane_wire::wire::{Flat, Most, wire};
+use thane_wire::wire::{Flat, Last, Most, wire};
 
 use super::contents::GROUPS;
 use super::owner::{Change, Dot};
@@ -66,7 +66,10 @@ pub(crate) enum Part {
     Record { owner: Arc<str>, change: Change },
     // ---- in comparisons of any kind ----
     /// The sender is loading or stale, so a matching digest proves nothing.
-    Behind { has_own_data: bool },
+    Behind {
+        has_own_data: bool,
+        is_waiting: bool,
+    },
 }
 
 wire! {
@@ -85,13 +88,21 @@ wire! {
         12 Later(owner),
         13 Want { owner, dots: Flat<2> },
         14 Record { owner, change },
-        15 Behind { has_own_data }
+        15 Behind { has_own_data, is_waiting: Last }
     }
 }
 
 impl From<Behind> for Part {
-    fn from(Behind { has_own_data }: Behind) -> Self {
-        Self::Behind { has_own_data }
+    fn from(
+        Behind {
+            has_own_data,
+            is_waiting,
+        }: Behind,
+    ) -> Self {
+        Self::Behind {
+            has_own_data,
+            is_waiting,
+        }
     }
 }
 
@@ -102,8 +113,15 @@ impl MessagePart for Part {
     );
 
     fn as_behind(&self) -> Option<Behind> {
-        if let Self::Behind { has_own_data } = *self {
-            Some(Behind { has_own_data })
+        if let Self::Behind {
+            has_own_data,
+            is_waiting,
+        } = *self
+        {
+            Some(Behind {
+                has_own_data,
+                is_waiting,
+            })
         } else {
             None
         }
@@ -180,7 +198,10 @@ mod tests {
                 owner,
                 change: change(Some("blue".into())),
             },
-            Part::Behind { has_own_data: true },
+            Part::Behind {
+                has_own_data: true,
+                is_waiting: false,
+            },
         ];
         let mut message = Message::by("ada");
         assert!(message.is_empty());

@@ -11,7 +11,7 @@ use super::messages::Part;
 use super::{Topics, timer};
 use crate::api::freshness::Freshness;
 use crate::layer::LayerContext;
-use crate::layers::replication::{Judge, Judged, PeerState, Published};
+use crate::layers::replication::{Behind, Judge, Judged, PeerState, Published};
 use crate::util::time::Time;
 
 const JUDGED: Judged = Judged {
@@ -109,7 +109,10 @@ impl Topics {
     /// The response to a member that has the same digests.
     pub(super) fn confirmation(&self) -> &'static [Part] {
         match self.judge.report() {
-            Some(_behind) => &[Part::Behind, Part::Same],
+            Some(Behind {
+                is_waiting: true, ..
+            }) => &[Part::Behind { is_waiting: true }, Part::Same],
+            Some(_behind) => &[Part::Behind { is_waiting: false }, Part::Same],
             None => &[Part::Same],
         }
     }

@@ -297,7 +297,10 @@ impl Topics {
                     let topic = self.by_id.get(&flow.topic);
                     heads.extend(topic.map(|topic| Part::Head(Head::of(flow, &topic.log))));
                 }
-                Part::Behind => state = PeerState::Behind,
+                Part::Behind { is_waiting } => {
+                    state = PeerState::Behind;
+                    self.judge.note_waiting(by, is_waiting);
+                }
                 Part::Same => {
                     self.discovery.digests_matched(by);
                     self.digests_confirmed(by);

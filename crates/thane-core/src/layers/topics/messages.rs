@@ -71,7 +71,9 @@ pub(crate) enum Part {
         key: PublicKey,
     },
     /// Precedes [`Part::Same`] if the sender's definitions are not current.
-    Behind,
+    Behind {
+        is_waiting: bool,
+    },
     Head(Head),
     /// A request for the [`Head`] of a flow.
     Seek(FlowId),
@@ -134,7 +136,7 @@ wire! {
         5 Same,
         6 Release { hops, header },
         7 Key { verdict, key },
-        8 Behind,
+        8 Behind { is_waiting: Last },
         9 Head(head),
         10 Seek(flow)
     }

@@ -202,6 +202,7 @@ impl Node {
             .copied()
             .filter(|addr| !self.cx.is_own_address(*addr))
             .collect();
+        self.cx.search.is_seed |= others.len() < addrs.len();
         if addrs.is_empty() {
             self.cx.search.seeds.fail();
         } else if others.is_empty() {
@@ -695,6 +696,7 @@ pub(in crate::node) fn note_attempt(cx: &mut Context, outcome: &Outcome) {
     if *contacted > 0 && (failed.is_empty() || cx.detector_has_peers()) {
         cx.search.seeds.succeed();
     } else {
+        cx.search.is_seed |= *contacted > 0;
         cx.search.seeds.fail();
     }
 }

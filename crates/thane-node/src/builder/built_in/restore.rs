@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use thane_core::cluster_log::LogCommand;
 use thane_core::identity::Mode;
 use thane_core::kv::{self, Kv};
 use thane_core::operator::{self, Operator, Record};
@@ -106,6 +107,10 @@ impl Builder {
                 }])
             })?;
         let mut core = RecordedNode::new(self.host, config, seed, layers, recording)?;
+        if !settings.expected_voters.is_empty() {
+            let voters = LogCommand::ExpectVoters(settings.expected_voters);
+            core.handle(Time::ZERO, Input::Log(voters));
+        }
         let mut storage = settings.storage;
         let name = &core.config().name;
         let identity = load_identity(&mut startup, &settings.identity, name, storage.as_mut())?;

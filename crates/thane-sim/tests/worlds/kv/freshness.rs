@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use thane_core::cluster_log::LogCommand;
 use thane_core::kv::command::{Action, Edit, KvCommand};
 use thane_core::topics::authority::{Card, Request};
 use thane_core::topics::command::TopicCommand;
-use thane_core::{Capabilities, Config, Freshness, Replay};
+use thane_core::{Capabilities, Config, Freshness, Input, Replay};
 use thane_sim::check::contents;
 use thane_sim::{Crash, HostId, Quality, World};
 
@@ -38,7 +39,7 @@ fn newcomer(world: &mut World, name: &str) -> HostId {
 
 fn expect_join(world: &mut World, host: HostId) {
     world.command(host, |node, now| {
-        node.handle(now, thane_core::Input::ExpectJoin { timeout_ms: 15_000 })
+        node.handle(now, Input::ExpectJoin { timeout_ms: 15_000 })
     });
 }
 
@@ -235,30 +236,63 @@ fn a_member_without_the_store_does_not_replace_the_seeds_of_a_newcomer() {
 }
 
 #[test]
-fn newcomers_that_know_of_voters_wait_for_one_of_them() {
+fn newcomers_that_are_configured_with_voters_wait_for_a_quorum() {
     let mut world: World = World::new(0, Quality::good());
-    let start = |world: &mut World, name: &str| {
-        let host = world.add_host(Config {
-            kv: true,
-            topics: true,
-            ..Config::lan(name, world.next_addr())
-        });
-        world.start(host);
-        expect_join(world, host);
-        announce_voters(world, host, 1);
+    let voter = |world: &mut World, name: &str| {
+        let host = newcomer(world, name);
+        let voters = LogCommand::ExpectVoters(["a", "b", "c"].map(str::to_owned).into());
+        world.command(host, |node, now| node.handle(now, Input::Log(voters)));
         host
     };
-    let hosts = [start(&mut world, "a"), start(&mut world, "b")];
-    join(&mut world, hosts[0], &hosts[1..]);
+    let a = voter(&mut world, "a");
+    // This member knows of no voters, and learns from `a` that something is missing.
+    let member = newcomer(&mut world, "member");
+    join(&mut world, member, &[a]);
+    join(&mut world, a, &[member]);
     world.run_for(MINUTE);
-    for host in hosts {
+    for host in [a, member] {
         assert_eq!(freshness(&world, host), Freshness::Loading);
     }
 
-    let voter = start(&mut world, "n0");
-    join(&mut world, voter, &hosts);
+    let b = voter(&mut world, "b");
+    join(&mut world, b, &[a]);
     world.run_for(Duration::from_secs(2));
-    assert!(all_current(&world, &[hosts[0], hosts[1], voter]));
+    assert!(all_current(&world, &[a, b, member]));
+}
+
+#[test]
+fn an_empty_replica_does_not_replace_the_seeds_of_a_newcomer() {
+    let Cluster {
+        mut world, hosts, ..
+    } = founder(0);
+    let rebuilt = newcomer(&mut world, "rebuilt");
+    let visitor = newcomer(&mut world, "visitor");
+    world.partition(&[rebuilt, visitor]);
+    join(&mut world, rebuilt, &hosts);
+    world.run_for(MINUTE);
+    join(&mut world, visitor, &[rebuilt]);
+    world.run_for(MINUTE);
+    for host in [rebuilt, visitor] {
+        assert_eq!(freshness(&world, host), Freshness::Loading);
+    }
+
+    world.network_mut().heal();
+    join(&mut world, rebuilt, &hosts);
+    world.run_until(MINUTE, |world: &World| all_current(world, &[visitor]));
+    assert_eq!(world.store(visitor).unwrap().len(), KEYS);
+}
+
+#[test]
+fn the_age_of_a_replica_includes_the_time_to_notice_the_partition() {
+    for minority in [&[0][..], &[0, 1]] {
+        let mut cluster = Cluster::new(0, Quality::good(), &[false; 5]);
+        cluster.world.run_for(MINUTE);
+        cluster.cut(minority);
+        cluster.world.run_for(MINUTE);
+        let age = freshness(&cluster.world, cluster.hosts[0]).age();
+        let error = age.abs_diff(MINUTE);
+        assert!(error < Duration::from_secs(2), "{minority:?}: {age:?}");
+    }
 }
 
 #[test]

@@ -8,7 +8,6 @@ use crate::trust::directory::Bans;
 use crate::trust::grant::{
     Admitted, Grant, Role, close_token_in_parts, close_token_keeping_messages, revoke_member,
 };
-use crate::{Capabilities, Config, Node, Seed, Time};
 
 /// Returns the serial of a day, counted from one in 2024.
 fn day(number: u64) -> u64 {
@@ -396,25 +395,6 @@ fn a_token_with_too_many_members_for_one_record_is_closed_in_parts() {
     assert_eq!(held(&view), []);
 }
 
-/// Returns a node with these records, and its view.
-fn node_with(records: Vec<Record>) -> (Node, View) {
-    let mut config = Config::lan("a", "127.0.0.1:7946".parse().unwrap());
-    config.abilities = config.abilities | Capabilities::layer(NUMBER);
-    let layer = Operator::default();
-    let view = layer.view();
-    let mut node =
-        Node::with_layers(config, Seed::from(7), Time::ZERO, vec![Box::new(layer)]).unwrap();
-    let keys = vec![key(1).public_key(), key(2).public_key()];
-    for command in [
-        OperatorCommand::Trust { keys },
-        OperatorCommand::Merge { records },
-    ] {
-        node.command_layer(Time::ZERO, NUMBER, &command.encode())
-            .unwrap();
-    }
-    (node, view)
-}
-
 /// These bytes are on disks, in backups and on the wire, so they must never change.
 #[test]
 fn the_format_of_checkpoints_is_unchanged() {
@@ -432,6 +412,7 @@ fn the_format_of_checkpoints_is_unchanged() {
         digest: [7; 16],
         behind: None,
         current: Some([8; 16]),
+        is_waiting: false,
     };
     let encoded = [
         signed[0].as_bytes().to_vec(),
