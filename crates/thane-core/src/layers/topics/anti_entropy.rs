@@ -511,7 +511,7 @@ impl Topics {
         let brought_nothing = topic.log.is_conclusive(slice)
             && !missing
                 .iter()
-                .any(|(sender, numbers)| topic.log.is_gap(sender, numbers));
+                .any(|(sender, numbers)| topic.log.closes_gap(sender, numbers));
         if brought_nothing && missing.is_empty() {
             topic.log.history_is_complete();
         }

@@ -441,9 +441,7 @@ impl Log {
             return Insertion::Duplicate;
         }
         let has_gaps = publisher.known.ranges().len() > GAPS_MAX;
-        let is_full =
-            has_gaps || self.waiting >= WAITING_MAX || self.waiting_bytes > self.keep.bytes;
-        if is_full && self.missing(batch).is_some() {
+        if (has_gaps || self.is_waiting_full()) && self.missing(batch).is_some() {
             return Insertion::TooEarly;
         }
         let publisher = self.sender(&batch.id.sender);
@@ -483,6 +481,11 @@ impl Log {
         }
         self.trim(now);
         taken
+    }
+
+    /// Whether batches that would have to wait are dropped.
+    fn is_waiting_full(&self) -> bool {
+        self.waiting >= WAITING_MAX || self.waiting_bytes > self.keep.bytes
     }
 
     fn sender(&mut self, sender: &Sender) -> &mut PublisherState {

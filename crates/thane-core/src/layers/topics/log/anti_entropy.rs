@@ -195,6 +195,19 @@ impl Log {
             .is_some_and(|publisher| numbers.start < publisher.known.end())
     }
 
+    /// Whether fetching these messages would close a gap. While no more batches can wait, only the
+    /// first gap can be closed.
+    pub(crate) fn closes_gap(&self, sender: &Sender, numbers: &Range<u64>) -> bool {
+        let first = self
+            .senders
+            .get(sender)
+            .and_then(super::PublisherState::first_gap);
+        match first.filter(|_| self.is_waiting_full()) {
+            Some(first) => numbers.start < first.end,
+            None => self.is_gap(sender, numbers),
+        }
+    }
+
     /// Returns the batches that a peer is missing, oldest first.
     pub(crate) fn missing_from(
         &self,

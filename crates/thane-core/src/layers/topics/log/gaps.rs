@@ -128,7 +128,15 @@ impl Log {
             return false;
         }
         self.failed_comparisons = 0;
-        self.give_up_all(now);
+        let blocked: Vec<_> = self.gaps().map(|(sender, _)| sender.clone()).collect();
+        if self.is_waiting_full() && !blocked.is_empty() {
+            // Peers may have the messages of later gaps, for which there has been no room.
+            for sender in &blocked {
+                self.give_up_first_gap(sender, now);
+            }
+        } else {
+            self.give_up_all(now);
+        }
         self.trim(now);
         true
     }

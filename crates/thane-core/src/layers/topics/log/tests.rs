@@ -192,6 +192,38 @@ fn nothing_is_lost_when_too_many_batches_are_waiting() {
     }
 }
 
+/// A new member copies a long history in which no member has number 1, and receives a new message
+/// first.
+#[test]
+fn a_lost_message_before_a_long_history_costs_only_itself() {
+    let keep = Keep {
+        messages: u64::MAX,
+        bytes: 1 << 30,
+        age: Duration::MAX,
+    };
+    let settings = Settings {
+        order: Order::Sender,
+        keep,
+        ..Settings::default()
+    };
+    let mut log = Log::new(&settings, 0);
+    let last = WAITING_MAX as u64 + 100;
+    let copy = |log: &mut Log| {
+        for number in std::iter::once(last).chain(2..last) {
+            log.insert(&batch_of("a", number, &["a"], &[]), Time::ZERO);
+        }
+    };
+    copy(&mut log);
+    assert!(log.closes_gap(&sender("a"), &(1..2)));
+    assert!(!log.closes_gap(&sender("a"), &(last - 50..last)));
+
+    assert!((1..=FRUITLESS_MAX).any(|number| log.compared(after(number))));
+    copy(&mut log);
+    let told = told(&log);
+    assert_eq!((&*told[0], told.len()), ("-1 Lost", last as usize));
+    assert!(!log.is_incomplete());
+}
+
 /// New messages arrive all the time.
 #[test]
 fn a_loss_is_reported_in_a_busy_topic_too() {
