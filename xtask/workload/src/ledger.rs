@@ -12,6 +12,7 @@ use std::{
     },
     time::Duration,
 };
+use thane_core::topics::limits::JUMP_UNIT;
 use thane_sim::check::order::{Heard, Wanted, one_order};
 use thane_wire::rpc::Message;
 use tokio::{
@@ -21,6 +22,8 @@ use tokio::{
 
 /// The pause before a member that is missing messages is read again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A member that copies the history waits about 10 s for the numbers that each jump has skipped.
+const JUMP_PATIENCE: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub struct Ledger {
@@ -51,8 +54,8 @@ impl Ledger {
         })
     }
 
-    /// Allows the one jump in the numbers that follows a recovery.
-    pub fn allow_jump(&mut self) {
+    /// Allows the jumps in the numbers that follow recoveries.
+    pub fn allow_jumps(&mut self) {
         self.may_jump = true;
     }
 
@@ -69,12 +72,15 @@ impl Ledger {
         let is_complete = |heard: &[Heard]| {
             let heard: BTreeSet<_> = heard.iter().map(|message| message.number).collect();
             numbers.iter().all(|number| heard.contains(number))
-                && gaps(heard.range(..=last)).len() <= usize::from(self.may_jump)
+                && (gaps(heard.range(..=last)).iter()).all(|gap| self.may_jump && is_jump(gap))
         };
         let mut violations = Vec::new();
         if numbers.is_empty() {
             violations.push("no message was acknowledged".to_owned());
         }
+        let sorted = BTreeSet::from_iter(&numbers);
+        let jumps = gaps(sorted).into_iter().filter(is_jump).count();
+        let patience = patience + JUMP_PATIENCE * jumps as u32;
         let deadline = Instant::now() + patience;
         let mut members = BTreeMap::new();
         for agent in &self.agents {
@@ -102,7 +108,7 @@ impl Ledger {
             }
         }
         if self.may_jump {
-            close_jump(&mut wanted, &mut members);
+            close_jumps(&mut wanted, &mut members);
         }
         violations.extend(one_order(&wanted, &members));
         (numbers.len(), violations)
@@ -117,18 +123,19 @@ fn gaps<'a>(numbers: impl IntoIterator<Item = &'a u64>) -> Vec<Range<u64>> {
     ranges.filter(|range| !range.is_empty()).collect()
 }
 
-/// Renumbers the messages above the first gap, because the checker expects consecutive numbers.
-fn close_jump(wanted: &mut [Wanted], members: &mut BTreeMap<String, Vec<Heard>>) {
+fn is_jump(gap: &Range<u64>) -> bool {
+    gap.end / JUMP_UNIT > gap.start / JUMP_UNIT
+}
+
+/// Renumbers the messages above each jump, because the checker expects consecutive numbers.
+fn close_jumps(wanted: &mut [Wanted], members: &mut BTreeMap<String, Vec<Heard>>) {
     let numbers: BTreeSet<_> = members.values().flatten().map(|it| it.number).collect();
-    let Some(jump) = gaps(&numbers).into_iter().next() else {
-        return;
-    };
+    let jumps: Vec<_> = gaps(&numbers).into_iter().filter(is_jump).collect();
     let heard = members.values_mut().flatten().map(|it| &mut it.number);
     let acknowledged = wanted.iter_mut().filter_map(|it| it.acknowledged.as_mut());
     for number in heard.chain(acknowledged.map(|(_, number)| number)) {
-        if *number >= jump.end {
-            *number -= jump.end - jump.start;
-        }
+        let below = jumps.iter().filter(|jump| jump.end <= *number);
+        *number -= below.map(|jump| jump.end - jump.start).sum::<u64>();
     }
 }
 

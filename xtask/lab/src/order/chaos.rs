@@ -163,7 +163,11 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
     let all_caught = planted::prove_checks(&setup).await?;
 
     println!("==> faults");
-    let ledger = Ledger::start(&cluster.agents, 2 * options.pause).await?;
+    let mut ledger = Ledger::start(&cluster.agents, 2 * options.pause).await?;
+    let recovers = |(kind, _): &(Kind, _)| matches!(kind, Kind::Recover | Kind::MistakenRecovery);
+    if options.plan.iter().any(recovers) {
+        ledger.allow_jumps();
+    }
     let workload = Workload::start(setup).await?;
     let mut fired: BTreeMap<_, _> = options.plan.iter().map(|(kind, _)| (*kind, 0)).collect();
     let completed = inject_all(&mut cluster, &workload, options, &mut fired).await;

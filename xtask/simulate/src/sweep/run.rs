@@ -154,7 +154,7 @@ impl Run {
         let procedure = Procedure::for_seed(self.seed);
         self.count(format!("procedure: {procedure:?}"), 1);
         if procedure == Procedure::Recover {
-            ledger.allow_jump();
+            ledger.allow_jumps();
         }
         let mut rng = SimRng::new(self.seed, "operator", 0);
         let operator = async {
