@@ -187,7 +187,9 @@ impl<M: Member> RaftGroup<M> {
                 at,
             }),
             Some(Answer::Led(Some(leader))) => {
-                let revision = self.ask_leader(&leader).await.ok_or(Answer::Led(None))?;
+                let Some(revision) = self.ask_leader(&leader).await else {
+                    return Err(self.outdated_voter_refusal().unwrap_or(Answer::Led(None)));
+                };
                 let time_limit = ROUND_TIMEOUT + self.quorum_delay();
                 let applied = timeout(time_limit, self.shared.replica.reaches(revision)).await;
                 applied

@@ -77,11 +77,8 @@ impl<M: Member> RaftGroup<M> {
                 "only the first group handles consistent keys".to_owned(),
             ));
         }
-        if let Some(name) = &*lock(&self.keys.outdated_voter) {
-            return Some(Answer::Refused(format!(
-                "voter {name} runs a release before 0.1.4; upgrade it, stop it, or remove it with \
-                 'thane voters remove'"
-            )));
+        if let Some(refusal) = self.outdated_voter_refusal() {
+            return Some(refusal);
         }
         let term = self.term();
         if self.has_epoch(term) {
@@ -90,6 +87,15 @@ impl<M: Member> RaftGroup<M> {
         let raft_group = Arc::clone(self);
         tokio::spawn(boxed(async move { raft_group.begin_epoch(term).await }));
         Some(Answer::Led(None))
+    }
+
+    /// Returns the response to requests for the consistent keys while an outdated voter runs.
+    pub(super) fn outdated_voter_refusal(&self) -> Option<Answer> {
+        let name = lock(&self.keys.outdated_voter).clone()?;
+        Some(Answer::Refused(format!(
+            "voter {name} runs a release before 0.1.4; upgrade it, stop it, or remove it with \
+             'thane voters remove'"
+        )))
     }
 
     pub(super) async fn look_for_outdated_voters(&self) {
