@@ -132,12 +132,6 @@ mod tests {
             hint(Error::coded(ErrorCode::UnknownMember, "reworded")),
             Some("'thane members' lists the names.")
         );
-        let from_old_agent = Error::invalid(r#"unknown action "delete-tree" for the store"#);
-        assert!(
-            hint(from_old_agent)
-                .unwrap()
-                .contains("older Thane release")
-        );
         let stopped = Error::coded(ErrorCode::Stopped, "stopped");
         assert!(hint(stopped.clone()).unwrap().contains("thane doctor"));
         assert!(

@@ -12,7 +12,6 @@ use std::{
     },
     time::Duration,
 };
-use thane_core::topics::limits::JUMP_UNIT;
 use thane_sim::check::order::{Heard, Wanted, one_order};
 use thane_wire::rpc::Message;
 use tokio::{
@@ -22,6 +21,8 @@ use tokio::{
 
 /// The pause before a member that is missing messages is read again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A recovery skips at least this many numbers, and no run publishes as many messages.
+const JUMP_MIN: u64 = 1_000_000_000;
 /// A member that copies the history waits about 10 s for the numbers that each jump has skipped.
 const JUMP_PATIENCE: Duration = Duration::from_secs(15);
 
@@ -124,7 +125,7 @@ fn gaps<'a>(numbers: impl IntoIterator<Item = &'a u64>) -> Vec<Range<u64>> {
 }
 
 fn is_jump(gap: &Range<u64>) -> bool {
-    gap.end / JUMP_UNIT > gap.start / JUMP_UNIT
+    gap.end - gap.start >= JUMP_MIN
 }
 
 /// Renumbers the messages above each jump, because the checker expects consecutive numbers.

@@ -87,7 +87,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         if !line.is_empty() {
             has_consul_lines = has_consul_lines || consul_export::resembles_entry(line);
             let document = serde_json::from_str::<KeyDocument>(line);
-            // Exports of Thane 0.1.1 have the resets of counters, which only apply to the cluster that
+            // Old exports have the resets of counters, which only apply to the cluster that
             // they come from.
             if !document
                 .as_ref()

@@ -37,7 +37,7 @@ impl Capabilities {
     /// Has an [identity](crate::identity): accepts TLS, and signs its announcements. The node sets
     /// this capability automatically.
     pub const IDENTITY: Self = Self(1 << 4);
-    // Bit 5 must stay clear: it makes 0.1.4 distrust the deletions of this member.
+    // Bit 5 must stay clear: it makes the last release distrust the deletions of this member.
     /// Checks that a peer belongs to the same cluster before it reconnects, and tells a
     /// reconnecting peer whether it remembers that peer.
     pub const RECONNECT_GUARD: Self = Self(1 << 6);

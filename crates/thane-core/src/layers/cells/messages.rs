@@ -216,7 +216,7 @@ pub enum Notification {
     },
 }
 
-// The messages 5 to 8 belong to Thane 0.1.0.
+// The messages 5 to 8 were once in use, so their numbers are taken.
 wire! {
     enum Message {
         1 Hello { fleet, cell, intent },

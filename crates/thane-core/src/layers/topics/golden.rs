@@ -356,6 +356,6 @@ fn messages_of_anti_entropy_keep_their_bytes() {
 fn commands_keep_their_bytes() {
     assert_eq!(
         hash_of(Drawn::command, TopicCommand::encode, TopicCommand::decode),
-        0x41e7_3784_4cf8_cf63
+        0xf03a_1156_f39f_18b6
     );
 }

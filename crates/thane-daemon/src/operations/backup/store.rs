@@ -117,7 +117,7 @@ pub(super) async fn roll_back(
     present: impl Iterator<Item = Entry>,
     progress: impl Fn(usize),
 ) -> Result<Tally, Error> {
-    // Backups of Thane 0.1.1 have resets among their keys.
+    // Old backups have resets among their keys.
     let keys = keys
         .iter()
         .filter(|key| !key.key.starts_with(RESETS_PREFIX));

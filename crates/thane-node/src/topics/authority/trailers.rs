@@ -81,7 +81,7 @@ impl Wire for Hints {
         self.highest_revision.write(w);
         self.unreachable.write(w);
 
-        // Without the first two, a voter of 0.1.4 takes this member for one that cannot apply large
+        // Without the first two, the last release takes this member for one that cannot apply large
         // transactions and capacities.
         let flags = [true, true, self.can_share];
         let is_longest = self.applies_skipping || self.wants_outcomes || self.amendment.is_some();
