@@ -6,9 +6,9 @@
 //!
 //! Differs from Serf, in ways that a Serf agent on the same network does not notice. Names may
 //! contain spaces, backslashes and the like, since labels are compared as bytes. A failed join is
-//! retried with backoff. The agent does not join itself. It uses every interface, including those
-//! that come up later, rather than only the one with the default route. It ignores addresses from
-//! other machines that are only meaningful on the sender's machine.
+//! retried with backoff. The agent joins itself only if it finds no other. It uses every interface,
+//! including those that come up later, rather than only the one with the default route. It ignores
+//! addresses from other machines that are only meaningful on the sender's machine.
 //!
 //! Everything that an untrusted peer can grow is bounded: the packet size, the entries in one
 //! round, the remembered addresses, and the addresses joined in one batch.
@@ -30,6 +30,7 @@ use std::time::Duration;
 use thane::task::boxed;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use names::Names;
@@ -72,6 +73,8 @@ pub(crate) struct MdnsConfig {
     /// Whether to skip sending queries over IPv6. As in Serf, queries received over IPv6 still get
     /// a response.
     pub(crate) disable_ipv6: bool,
+    /// Whether the agent begins a new cluster if no agent responds to its first query.
+    pub(crate) may_begin_cluster: bool,
 }
 
 /// Why discovery cannot start.
@@ -197,7 +200,10 @@ where
     );
     let mut tasks = JoinSet::new();
     let (offers_in, offers) = mpsc::channel(OFFERS_MAX);
-    tasks.spawn(boxed(joiner::run(config.advertise, offers, join)));
+    let alone_at = config
+        .may_begin_cluster
+        .then(|| Instant::now() + pace.poll_window);
+    tasks.spawn(boxed(joiner::run(config.advertise, alone_at, offers, join)));
     tasks.spawn(boxed(querier::run(
         pace,
         config,

@@ -288,6 +288,7 @@ pub(super) fn discover(
         interface: wanted.interface,
         disable_ipv4: wanted.disable_ipv4,
         disable_ipv6: wanted.disable_ipv6,
+        may_begin_cluster: settings.start_join.is_empty() && settings.retry_join.is_empty(),
     };
     let agent = Arc::clone(agent);
     let replay = settings.replay_on_join;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::sync::mpsc::Receiver;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{error, info};
 
 use super::candidates::{Candidates, Verdict};
@@ -17,15 +17,38 @@ const QUIET: Duration = Duration::from_millis(100);
 const BATCH_MAX: usize = 64;
 
 /// Joins addresses other than `own` until the channel is closed.
-pub(super) async fn run<J, F>(own: SocketAddr, mut offers: Receiver<SocketAddr>, join: J)
-where
+///
+/// If no other agent is found by `alone_at`, the agent joins itself. That begins a new cluster, as
+/// it does for an agent that is its own only seed.
+pub(super) async fn run<J, F>(
+    own: SocketAddr,
+    mut alone_at: Option<Instant>,
+    mut offers: Receiver<SocketAddr>,
+    join: J,
+) where
     J: Fn(Vec<String>) -> F,
     F: Future<Output = Result<usize, thane::Error>>,
 {
     let mut candidates = Candidates::new(own);
-    while let Some(first) = offers.recv().await {
+    loop {
+        let offer = match alone_at {
+            Some(at) => timeout_at(at, offers.recv()).await,
+            None => Ok(offers.recv().await),
+        };
+        let first = match offer {
+            Ok(Some(first)) => first,
+            Ok(None) => return,
+            Err(_silence) => {
+                alone_at = None;
+                if let Err(reason) = join(vec![own.to_string()]).await {
+                    error!(target: "agent.mdns", "Failed to begin a new cluster: {reason}");
+                }
+                continue;
+            }
+        };
         let (new, again) = gather(first, &mut offers, &mut candidates).await;
         if !new.is_empty() {
+            alone_at = None;
             attempt(&new, &join, &mut candidates).await;
         }
         for address in again {

@@ -375,6 +375,7 @@ fn on_loopback(cluster: &str, node: &str, advertise: &str) -> MdnsConfig {
         interface: Some("lo".to_owned()),
         disable_ipv4: false,
         disable_ipv6: false,
+        may_begin_cluster: false,
     }
 }
 
@@ -518,12 +519,33 @@ async fn an_interface_without_an_address_is_waited_for() {
 }
 
 #[tokio::test]
+async fn an_agent_joins_itself_only_if_it_finds_no_other() {
+    let [own, other] = ["127.0.0.1:1", "127.0.0.1:2"];
+    for (offer, expected) in [(own, own), (other, other)] {
+        let (offers, offered) = mpsc::channel(8);
+        offers.send(offer.parse().unwrap()).await.unwrap();
+        let joins = Joins::default();
+        let report = joins.clone();
+        let join = move |addresses| {
+            let count = report.add(addresses);
+            async move { Ok(count) }
+        };
+        let alone_at = Some(Instant::now());
+        let running = tokio::spawn(joiner::run(own.parse().unwrap(), alone_at, offered, join));
+        joins.wait_for(&[expected]).await;
+        drop(offers);
+        running.await.unwrap();
+        assert_eq!(*joins.calls.lock().unwrap(), [[expected]]);
+    }
+}
+
+#[tokio::test]
 async fn joined_addresses_are_joined_together_and_only_once() {
     let (offers, offered) = mpsc::channel(8);
     let joins = Joins::default();
     let report = joins.clone();
     let own = "127.0.0.1:1".parse().unwrap();
-    let running = tokio::spawn(joiner::run(own, offered, move |addresses| {
+    let running = tokio::spawn(joiner::run(own, None, offered, move |addresses| {
         let count = report.add(addresses);
         async move { Ok(count) }
     }));
