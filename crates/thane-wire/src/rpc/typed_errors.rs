@@ -252,10 +252,7 @@ mod tests {
             assert_eq!(received(&mut decoder, &bytes), Some(error));
         }
         for (message, expected) in [
-            (
-                message,
-                Some(Error::coded(ErrorCode::UnknownSession, message)),
-            ),
+            (message, Some(Error::new(ErrorKind::Internal, message))),
             ("", None),
         ] {
             let mut bytes = Vec::new();
