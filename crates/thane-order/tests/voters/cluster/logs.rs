@@ -12,9 +12,6 @@ use thane::topics::cluster_log::LogId;
 
 const VOTERS: [&str; 3] = ["a", "b", "c"];
 
-/// A member that has no log ID, like one of an earlier release.
-const OLDER: &str = "older";
-
 /// A member with a store.
 struct Host {
     node: Node,
@@ -28,12 +25,6 @@ impl Host {
             .test_network(net)
             .kv(true)
             .seeds(seeds.to_vec());
-        let builder = if name == OLDER {
-            builder
-                .configure(|config| config.abilities = config.abilities.without(config.abilities))
-        } else {
-            builder
-        };
         let (node, order) = Order::voters(voters.to_vec())
             .data_dir(net.data_dir(name))
             .start_node(builder)

@@ -9,7 +9,7 @@ use thane_sim::SimRng;
 
 use super::*;
 
-const MEMBERS: [&str; 3] = ["m", "n", OLDER];
+const MEMBERS: [&str; 3] = ["m", "n", "o"];
 /// The member that replaces the first voter to be removed.
 const SPARE: &str = "d";
 
@@ -142,7 +142,7 @@ impl History {
     /// Empty voters take the first log that they meet, so all other hosts are kept away.
     async fn rebuild(&mut self, backup: &[LogId]) {
         self.stop(&VOTERS).await;
-        self.stop(&[SPARE, OLDER]).await;
+        self.stop(&[SPARE]).await;
         self.net.partition(
             VOTERS,
             self.foreign
@@ -196,8 +196,6 @@ impl History {
     async fn fault(&mut self, victim: &'static str) {
         let fault = [Fault::Reboot, Fault::PowerCut, Fault::Isolation][self.rng.below(3)];
         println!("{fault:?} of {victim}");
-        // Without a log ID, a member can tell two clusters apart only while its own has a quorum.
-        self.stop(&[OLDER]).await;
         let voters = self.voters;
         match fault {
             Fault::Reboot => self.stop(&[victim]).await,
