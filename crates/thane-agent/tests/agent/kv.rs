@@ -389,6 +389,10 @@ fn keys_are_unavailable_until_the_agent_has_reached_its_cluster() {
     let (code, _, error) = kv(&agent, &["put", "key", "value"]);
     assert!(code != 0 && error.contains("still loading"), "{error}");
 
-    let _second = crate::support::agent("second", Some(&agent), &[]);
+    let founder = crate::support::agent("founder", None, &[]);
+    agent.until_shown(
+        &["join", &founder.address("Bind addr")],
+        "Successfully joined",
+    );
     assert_eq!(kv(&agent, &["put", "key", "value"]), done(""));
 }

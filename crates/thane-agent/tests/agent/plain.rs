@@ -190,6 +190,8 @@ fn a_lookup_that_needs_fresh_data_fails_while_the_agent_is_cut_off() {
     };
     assert_eq!(["consistent", "max_stale=1ms"].map(status), [200; 2]);
 
+    // The age includes two seconds for noticing, and is unknown if it reaches back to the start.
+    std::thread::sleep(std::time::Duration::from_secs(3));
     others.iter_mut().for_each(Agent::kill);
     thane_test_support::wait_until("a stale catalog", || status("max_stale=1ms") == 500);
     assert_eq!(

@@ -6,8 +6,10 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 
 use thane_wire::rpc::{
-    Member, Request, RequestDecoder, Response, ResponseBody, RpcCommand, error_text,
+    Member, Request, RequestDecoder, Response, ResponseBody, RpcCommand, encode_typed_error,
+    error_text,
 };
+use thane_wire::{Error, ErrorCode};
 
 use super::{Answer, thane};
 
@@ -34,6 +36,13 @@ impl Reply {
             bytes,
             ..Self::default()
         }
+    }
+
+    /// A failed response with a code, which only Thane agents send.
+    pub(crate) fn coded(seq: u64, code: ErrorCode, message: &str) -> Self {
+        let mut reply = Self::default();
+        encode_typed_error(seq, &Error::coded(code, message), &mut reply.bytes);
+        reply
     }
 
     /// A successful response to a Thane-only command.

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use crate::support::fake_agent::{Reply, agent, ask};
 use crate::support::{Answer, program, thane};
 use tempfile::tempdir;
+use thane_wire::ErrorCode;
 use thane_wire::rpc::{
     KeySpaces, Message, Published, ReadKeySpaces, Request, ResponseBody, ThaneRequest, TopicPart,
     WriteKeys, Written,
@@ -253,12 +254,8 @@ fn lines_wait_for_an_agent_that_is_restarted() {
             hangs_up: true,
             ..Reply::default()
         }),
-        1 => Some(Reply::new(
-            2,
-            "there is no topic \"t\"; create it first",
-            None,
-        )),
-        2 => Some(Reply::new(3, "the node has shut down", None)),
+        1 => Some(Reply::coded(2, ErrorCode::UnknownTopic, "no topic")),
+        2 => Some(Reply::coded(3, ErrorCode::Stopped, "shut down")),
         _ => None,
     });
     let answer = feed(&address, b"a\nb\nc");
@@ -309,10 +306,8 @@ fn lines_that_were_not_sent_are_named() {
     );
 }
 
-/// Agents of the previous release accept only short cursors. Both releases must be able to resume
-/// from the same file.
 #[test]
-fn a_cursor_file_serves_at_agents_of_both_versions() {
+fn a_cursor_file_resumes_from_the_vector_that_is_stored_next_to_it() {
     let folder = tempdir().unwrap();
     let file = folder.path().join("c");
     let vector = folder.path().join("c.read");
@@ -325,16 +320,6 @@ fn a_cursor_file_serves_at_agents_of_both_versions() {
             return Reply::new(seq, "Unsupported command", None);
         };
         asked.lock().unwrap().push(read.from.clone());
-        if read.from.starts_with("v2.") {
-            return Reply::new(
-                seq,
-                &format!(
-                    "{:?} is no cursor: take one that subscribing has shown",
-                    read.from
-                ),
-                None,
-            );
-        }
         let cursor = "v1.8.1.10".to_owned();
         let message = Message {
             payload: Some(b"m".to_vec()),
@@ -358,6 +343,6 @@ fn a_cursor_file_serves_at_agents_of_both_versions() {
         );
     }
     // The vector belongs to the previous position, so the second command does not use it.
-    assert_eq!(taken(&log), ["v2.7.3.9_o0_1f.4", "v1.7.3.9", "v1.8.1.10"]);
+    assert_eq!(taken(&log), ["v2.7.3.9_o0_1f.4", "v1.8.1.10"]);
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "v1.8.1.10\n");
 }

@@ -198,10 +198,7 @@ fn runs_that_are_too_large_or_too_long_are_rejected_immediately() {
             "Invalid -seeds: 9000000000000000000",
         ),
         (&["idle", "-threads=100000"], "Invalid -threads: 100000"),
-        (
-            &["idle", "-set", "matrix=/dev/zero"],
-            "the file is binary or damaged",
-        ),
+        (&["idle", "-set", "matrix=/dev/zero"], "it is larger than"),
     ] {
         let answer = sim(arguments);
         assert!(
