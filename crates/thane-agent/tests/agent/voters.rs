@@ -542,7 +542,10 @@ fn a_working_quorum_gives_up_newer_writes_only_by_force() {
     let old = advice(&c, "a has Raft log ");
     let (_, report) = thane(&c, &["voters", "adopt", &old]);
     assert!(report.contains("have a quorum"), "{report}");
-    a.wait_for("does not follow c's recovered Raft log");
+    // Only the first voter to refuse the recovery announces it. The other copies the refusal.
+    a.wait_until("a stored refusal", |log| {
+        log.contains("does not follow c's recovered") || log.contains("has refused it before")
+    });
     wait_for_output(&b, &get, "newer");
 
     assert_eq!(advice(&a, "voters adopt -force "), recovered);

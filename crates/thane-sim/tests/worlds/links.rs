@@ -1,4 +1,4 @@
-//! Links between cells: on slow, lossy and broken paths, under load, and with older releases.
+//! Links between cells: on slow, lossy and broken paths, and under load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -30,8 +30,6 @@ struct Wiretap {
     written: BTreeMap<HostId, usize>,
     burst: Option<(Time, HostId, usize)>,
     burst_max: usize,
-    /// The hosts whose greetings lose their offer of a link, as if one side ran an older release.
-    older: Vec<HostId>,
 }
 
 /// Takes the place of the fleet's application.
@@ -43,10 +41,10 @@ impl Saboteur for Tap {
         &mut self,
         at: Time,
         ProcessId { host, .. }: ProcessId,
-        mut output: Output,
+        output: Output,
     ) -> Vec<Output> {
         let mut tap = self.0.lock().unwrap();
-        match &mut output {
+        match &output {
             Output::Told {
                 layer: cells::NUMBER,
                 what,
@@ -63,13 +61,6 @@ impl Saboteur for Tap {
                 let burst = before.map_or(0, |(.., bytes)| bytes) + bytes.len();
                 tap.burst = Some((at, host, burst));
                 tap.burst_max = tap.burst_max.max(burst);
-                let is_greeting =
-                    bytes[5..].starts_with(&[cells::NUMBER, 1, 0xa0]) && bytes.get(15) == Some(&3);
-                if is_greeting && tap.older.contains(&host) {
-                    let mut shorter = bytes[..bytes.len() - 9].to_vec();
-                    shorter[4] -= 9;
-                    *bytes = shorter.into();
-                }
             }
             _ => {}
         }
@@ -487,9 +478,6 @@ fn no_write_is_executed_twice_or_reported_wrongly_on_a_bad_network() {
         );
         lab.afflict(Effect::Loss(Loss::Uniform(0.1)));
         lab.fleet.world.network_mut().quality.stream_breaks = 0.03;
-        if seed % 3 == 0 {
-            lab.tap().older = lab.fleet.hosts_of(0)[..seed as usize % 4].to_vec();
-        }
         for step in 0..120 {
             if step % 40 == 15 {
                 lab.fleet
@@ -534,32 +522,6 @@ fn no_write_is_executed_twice_or_reported_wrongly_on_a_bad_network() {
         outcomes[0] > 700 && outcomes[1] > 0 && outcomes[2] > 0,
         "{outcomes:?}"
     );
-}
-
-#[test]
-fn calls_work_without_links_on_either_side_of_a_gateway() {
-    for older in [&[0][..], &[1], &[0, 1]] {
-        let mut lab = Lab::new(1, 2, with_gateways);
-        lab.tap().older = older.iter().copied().map(HostId::numbered).collect();
-        let queries: Vec<_> = (0..20).map(|_| lab.start(Kind::Write, BLOCK, 0)).collect();
-        lab.run_for(30 * SECOND);
-        assert!(
-            older
-                .iter()
-                .all(|host| lab.links(HostId::numbered(*host)).outgoing == 0)
-        );
-        lab.wake(100_000);
-        assert!(
-            queries
-                .into_iter()
-                .all(|id| lab.finish(id) == Ok(pattern(100_000))),
-            "{older:?}"
-        );
-        let large = lab.start(Kind::Write, LOOKUP, 2 << 20);
-        assert!(
-            matches!(lab.finish(large), Err(CallError::Failed(text)) if text.contains("upgrade"))
-        );
-    }
 }
 
 #[test]
