@@ -42,7 +42,7 @@ fn a_member_at_half_the_speed_loses_nothing() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn slow_and_stalled_members_hold_up_no_one() {
-    let mut flood = Flood::new(0, 5, |_, _| {});
+    let mut flood = Flood::new(0, 4, |_, _| {});
     flood.start(SMALL);
     flood.limit(1, 1_000_000);
     flood.limit(2, 50_000);
