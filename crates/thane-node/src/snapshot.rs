@@ -16,6 +16,7 @@ use thane_core::snapshot::{
     LedgerEntry, Marks, Peer, Record, Restored, SeenEvent, SnapshotLog, is_snapshot,
 };
 use thane_core::{Event, Measure, Measurements};
+use thane_wire::CollectExt;
 use tokio::sync::oneshot;
 
 use crate::Backoff;
@@ -287,8 +288,10 @@ impl SnapshotWriter {
         if let Some(PreviousRun { members, .. }) = self.previous.take_if(is_due) {
             let mut state = core.to_restore();
             state.alive.retain(|peer| core.member(&peer.name).is_some());
+            let failed = state.failed.iter().map(|peer| &peer.name).collect_set();
             let is_missing = |peer: &Peer| {
                 core.member(&peer.name).is_none()
+                    && !failed.contains(&peer.name)
                     && state.alive.iter().all(|it| it.addr != peer.addr)
             };
             state.lost.extend(members.into_iter().filter(is_missing));

@@ -229,8 +229,7 @@ fn unknown_voter_names_are_reported() {
                   such a name";
     let (is_done, _) = wait_for_output(&b, &["voters", "status"], wanted);
     assert!(!is_done);
-    assert!(try_command(&b, &["topics", "create", "ledger", "-order=total"]).0);
-    let (is_done, all) = try_command(&b, &["publish", "ledger", "one"]);
+    let (is_done, all) = try_command(&b, &["kv", "-consistent", "put", "color", "blue"]);
     assert!(!is_done && all.contains(wanted), "{all}");
     let (is_well, all) = try_command(&b, &["doctor", "-format=json"]);
     assert!(!is_well && all.contains("order-not-begun"), "{all}");

@@ -54,6 +54,11 @@ const RECONNECT_MEMBERS: &str = "Check the network between this agent and the ot
      catches up automatically. If the missing members are gone permanently, remove them with \
      'thane force-leave'.";
 
+const FIND_CLUSTER: &str = "An agent that has never caught up waits for a member that has. Check that each agent \
+     reaches one of its seeds, that a majority of the voters is running, and that the other members \
+     are not cut off: run 'thane doctor' on them. Remove seeds that are gone from -retry-join, and \
+     members that are gone with 'thane force-leave'.";
+
 const WAIT_FOR_LINE: &str = "This agent's line is full, so it is probably still catching up. Wait, \
      and do not restart it. If this lasts, the cluster changes faster than the line can carry: \
      write less, or give this site a separate cell.";
@@ -222,6 +227,8 @@ pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
             WAIT_FOR_LINE
         } else if is_lone_site(view) {
             CHECK_SITE_LINE
+        } else if state == "loading" && replica.reconnect == RECONNECT_MEMBERS {
+            FIND_CLUSTER
         } else {
             replica.reconnect
         };

@@ -21,8 +21,10 @@ pub(crate) struct Search {
     pub(crate) is_seed: bool,
     /// The search through the members of the previous run.
     pub(crate) rejoin: Attempt,
-    /// The members of the previous run, until the service catalog no longer misses them.
+    /// The members of the previous run, until most of them are found.
     pub(crate) former: BTreeSet<Arc<str>>,
+    /// The layers whose replicas are stale until then.
+    pub(crate) missing_former: BTreeSet<u8>,
     /// The layers whose replicas have caught up, in this run or with the same data directory.
     #[cfg_attr(
         not(feature = "layers"),
@@ -92,6 +94,7 @@ pub(crate) struct Progress {
     /// Set if a seed was in another cell, until this member has been placed in the fleet. Also set
     /// while other cells may still contact this one.
     pub(crate) placing: Option<Placing>,
+    pub(crate) expects_voters: bool,
     pub(crate) absence: Option<Absence>,
 }
 
@@ -143,6 +146,7 @@ impl Context {
             } else {
                 placing
             },
+            expects_voters: !self.log.expected_voters.is_empty(),
             absence: self.search.absence,
         }
     }

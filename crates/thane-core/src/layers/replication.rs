@@ -9,6 +9,7 @@ mod comparisons;
 mod custody;
 mod freshness;
 mod journal;
+mod majority;
 mod message;
 mod outbox;
 mod rumors;
@@ -16,11 +17,12 @@ mod schedule;
 
 pub(crate) use self::comparisons::{Comparisons, Incoming, respond};
 pub(crate) use self::custody::{Custodian, Custody, Durability, HANDOVER_LAYER, Mark, SAVE_TIMER};
-pub(crate) use self::freshness::{
-    Behind, Judge, Judged, PeerState, Published, Quorum, Verdict, has_majority,
-};
+pub(crate) use self::freshness::{Behind, Judge, Judged, PeerState, Published, Verdict};
 pub use self::journal::OnDisk;
 pub(crate) use self::journal::{Journal, Notices, RECORD_BYTES_MAX, VERSION_ROW};
+pub(crate) use self::majority::{
+    Quorum, has_majority, misses_former_members, missing_former_members, voters,
+};
 pub(crate) use self::message::{Message, MessagePart};
 pub(crate) use self::rumors::{
     Encoded, HOT_MAX, REQUEST_TIMEOUT, ROUND_PACKETS_MAX, Rumor, Rumors,

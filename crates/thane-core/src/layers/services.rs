@@ -193,15 +193,17 @@ impl Replica {
                 // Neither a force-leave of an unlisted member nor the timeout causes an event.
                 _ = cx.set_timer(timer::FORMER_MEMBERS, cx.config().probe_interval);
                 verdict = Verdict::StaleSince(Time::ZERO);
-            } else {
-                cx.cx.search.former.clear();
             }
             let misses_seeds =
                 is_incomplete && (contents.doubts.misses_seeds || outage::misses_whole_cluster(cx));
             if std::mem::replace(&mut contents.doubts.misses_seeds, misses_seeds) != misses_seeds {
                 contents.notify_reader();
             }
-            let missing = outage::missing_members(cx);
+            let missing = if is_incomplete {
+                outage::missing_members(cx)
+            } else {
+                Vec::new()
+            };
             let is_catching_up = is_incomplete && missing.is_empty();
             if missing != contents.doubts.missing && !is_catching_up {
                 contents.doubts.missing = missing;

@@ -267,13 +267,24 @@ async fn a_restarted_node_does_not_deny_the_services_of_its_former_members() {
     assert_eq!(count_tagged(&node, "n1"), Ok(0));
 }
 
+/// Like [`builder`], but each node remembers its members, and that it has caught up.
+fn with_disks() -> impl Fn(&Network, &str) -> Builder {
+    let disks = std::sync::Mutex::new(std::collections::BTreeMap::new());
+    move |net, name| {
+        let mut disks = disks.lock().unwrap();
+        let disk: &super::external::Disk = disks.entry(name.to_owned()).or_default();
+        let snapshot = net.data_dir(name).join("snapshot");
+        builder(net, name)
+            .snapshot_path(snapshot)
+            .storage(disk.clone())
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn nodes_that_restart_in_a_minority_do_not_convince_each_other() {
-    let builder = |net: &Network, name: &str| {
-        builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"))
-    };
+    let builder = with_disks();
     let net = Network::new(1);
-    let _nodes = cluster(&net, 5, builder).await;
+    let _nodes = cluster(&net, 5, &builder).await;
     net.partition(["n0", "n1"], ["n2", "n3", "n4"]);
     net.partition(["n0"], ["n1"]);
     let first = net
@@ -309,11 +320,9 @@ async fn nodes_that_restart_in_a_minority_do_not_convince_each_other() {
 
 #[tokio::test(start_paused = true)]
 async fn a_neighbor_that_lists_the_lost_members_does_not_make_their_services_look_empty() {
-    let builder = |net: &Network, name: &str| {
-        builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"))
-    };
+    let builder = with_disks();
     let net = Network::new(1);
-    let nodes = cluster(&net, 5, builder).await;
+    let nodes = cluster(&net, 5, &builder).await;
     net.partition(["n0", "n1"], ["n2", "n3", "n4"]);
     until("the majority has failed", async || {
         count(&nodes[1], Status::Failed).await == 3

@@ -128,6 +128,45 @@ async fn only_a_storage_that_has_caught_up_is_served_without_its_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_minority_stays_stale_however_often_it_restarts() {
+    const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+    let net = Network::new(1);
+    let disks = NAMES.map(|_| Disk::default());
+    let start = async |at: usize| {
+        let snapshot = net.data_dir(NAMES[at]).join("snapshot");
+        let builder = member(&net, NAMES[at]).seeds(NAMES).snapshot_path(snapshot);
+        let builder = builder.storage(disks[at].clone());
+        builder.start().await.unwrap()
+    };
+    let mut majority = Vec::new();
+    for at in 0..NAMES.len() {
+        majority.push(start(at).await);
+    }
+    sleep(MINUTE).await;
+    let mut minority = majority.split_off(3);
+
+    for _run in 0..3 {
+        for node in minority.drain(..) {
+            node.shutdown().await;
+        }
+        net.partition(["a", "b", "c"], ["d", "e"]);
+        majority[0].kv().put("color", "blue").await.unwrap();
+        minority = vec![start(3).await, start(4).await];
+        sleep(2 * MINUTE).await;
+        for node in &minority {
+            assert_eq!(freshness(node), ["stale"; 3]);
+        }
+    }
+
+    net.heal();
+    sleep(3 * MINUTE).await;
+    for node in &minority {
+        assert_eq!(freshness(node), ["current"; 3]);
+        assert!(node.kv().get("color").is_some());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_subscription_from_now_starts_at_the_call() {
     let net = Network::new(1);
     let a = member(&net, "a").start().await.unwrap();

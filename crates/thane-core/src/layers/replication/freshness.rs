@@ -15,7 +15,8 @@
 //!
 //! A replica cannot tell whether failed members were switched off or are on the other side of a
 //! partition. If the cluster has voters, the side with a quorum of them is current, however small
-//! it is. Otherwise, the larger side is current.
+//! it is. Otherwise, the larger side is current. A node that has restarted has seen no failure, so it
+//! counts the members of its previous run that it has not found.
 //!
 //! Topics, the store, the service catalog and the operator records each have a [`Judge`], which
 //! decides their freshness. Each layer reports its comparisons to its judge, and contacts the peers
@@ -27,15 +28,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use thane_wire::stream::CALLS_LAYER;
-
+use super::majority::{Quorum, has_majority_with, lost_together, misses_former_members, voters};
 use super::{HANDOVER_LAYER, SAVE_TIMER};
 use crate::api::event::Event;
 use crate::api::freshness::Freshness;
-use crate::api::member::Status;
 use crate::api::notice::Level;
 use crate::context::search::{Absence, Attempt, Placing};
-use crate::layer::{Layer, LayerContext};
+use crate::layer::LayerContext;
 use crate::util::time::Time;
 
 /// Maximum number of peers to compare with if all of them are behind.
@@ -54,10 +53,6 @@ const NEXT_PEER_DELAY: Duration = Duration::from_millis(10);
 const WAKING: Duration = Duration::from_millis(200);
 /// Live peers count as unreachable if no copy has begun after this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Members that failed within this time of each other were probably lost to the same partition. If
-/// older failures counted, a cluster whose machines are routinely replaced without leaving would
-/// look partitioned.
-const OUTAGE_WINDOW: Duration = Duration::from_secs(300);
 /// How often a replica that is cut off checks whether the set of voters has changed.
 const VOTERS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -140,7 +135,8 @@ pub(crate) enum PeerState {
 pub(crate) struct Behind {
     /// Whether it may have data that no other replica has.
     pub(crate) has_own_data: bool,
-    /// Whether it has never caught up, and knows that the data is with members that it cannot reach.
+    /// Whether it knows that the data is with members that it cannot reach. A replica that has never
+    /// caught up must not conclude from this one that nothing is missing.
     pub(crate) is_waiting: bool,
 }
 
@@ -160,49 +156,6 @@ enum Reach {
     Connected,
 }
 
-/// Where a majority of the voters is, according to the member list.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Quorum {
-    Alive,
-    /// A majority has failed, and may be running on the other side of a partition.
-    Failed,
-    /// There are no voters, or no side can have a majority of them.
-    Nowhere,
-}
-
-impl Quorum {
-    pub(crate) fn find(cx: &mut LayerContext<'_>) -> Self {
-        Self::assuming(cx, |_| false)
-    }
-
-    /// Like [`Quorum::find`], but also counts the live members that are `is_lost` as failed.
-    pub(crate) fn assuming(cx: &mut LayerContext<'_>, is_lost: impl Fn(&str) -> bool) -> Self {
-        let voters = cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default();
-        Self::among(&voters, cx, is_lost)
-    }
-
-    fn among(voters: &[String], cx: &LayerContext<'_>, is_lost: impl Fn(&str) -> bool) -> Self {
-        let is_lost = |name: &str| is_lost(name) || cx.cx.is_outdated(name);
-        let table = &cx.cx.table;
-        let entries = || {
-            voters
-                .iter()
-                .filter_map(|name| table.find(name))
-                .map(|id| &table[id])
-        };
-        let alive = entries().filter(|entry| entry.is_live() && !is_lost(&entry.name));
-        let failed =
-            entries().filter(|entry| entry.status == Some(Status::Failed) || is_lost(&entry.name));
-        if alive.count() > voters.len() / 2 {
-            Self::Alive
-        } else if failed.count() > voters.len() / 2 {
-            Self::Failed
-        } else {
-            Self::Nowhere
-        }
-    }
-}
-
 #[derive(Debug, Default)]
 #[expect(
     clippy::struct_excessive_bools,
@@ -214,6 +167,8 @@ pub(crate) struct Judge {
     has_loaded: bool,
     /// This replica has never caught up, even in an earlier run, although there should be others.
     is_newcomer: bool,
+    /// This replica has caught up at least once, possibly in an earlier run.
+    has_ever_loaded: bool,
     /// A comparison with a current replica has completed since the last decision.
     has_matched: bool,
     /// Such a comparison has completed at least once since the process started.
@@ -228,7 +183,7 @@ pub(crate) struct Judge {
     exhausted: BTreeSet<Arc<str>>,
     /// See [`Behind::is_waiting`].
     is_waiting: bool,
-    /// The peers that have last reported the same.
+    /// The peers that have last reported the same, if this replica has never caught up.
     waiting_peers: BTreeSet<Arc<str>>,
     /// The time since which this replica has had live peers but has received no data from them.
     waiting_since: Option<Time>,
@@ -263,11 +218,16 @@ impl Judge {
         }
         self.has_comparison |= match state {
             PeerState::Current => !mem::replace(&mut self.has_matched, true),
-            PeerState::Behind if self.is_newcomer && self.waiting_peers.contains(peer) => false,
+            PeerState::Behind if self.may_be_waiting(peer) => false,
             PeerState::Behind => {
                 self.exhausted.len() < PEERS_MAX && self.exhausted.insert(peer.into())
             }
         };
+    }
+
+    /// Once the list of waiting peers is full, any peer may be among them.
+    fn may_be_waiting(&self, peer: &str) -> bool {
+        self.waiting_peers.contains(peer) || self.waiting_peers.len() == PEERS_MAX
     }
 
     /// Records that a peer is sending its data. From then on the contents are partial, however long
@@ -288,7 +248,7 @@ impl Judge {
         let has_peers = matches!(reach, Reach::Minority | Reach::Connected);
         if has_caught_up {
             self.has_loaded = true;
-            self.is_waiting = false;
+            self.is_waiting = reach == Reach::Minority;
             self.exhausted.clear();
             self.waiting_peers.clear();
         }
@@ -298,12 +258,15 @@ impl Judge {
                 .waiting_since
                 .is_some_and(|at| now.since(at) >= SILENCE_MAX);
         self.verdict = match (reach, self.verdict) {
-            (Reach::Alone, _) if !self.has_loaded => Verdict::Current,
+            (Reach::Alone, _) if !self.has_loaded && !self.is_waiting => Verdict::Current,
             _ if !self.has_loaded && self.is_newcomer => Verdict::Loading,
             (Reach::LastWithQuorum, _) => Verdict::Current,
             (Reach::Isolated, _) if !self.has_loaded => Verdict::StaleSince(Time::ZERO),
             _ if !self.has_loaded && is_ignored => Verdict::StaleSince(Time::ZERO),
             _ if !self.has_loaded => Verdict::Loading,
+            (Reach::Minority, Verdict::Loading) if !self.has_ever_matched => {
+                Verdict::StaleSince(Time::ZERO)
+            }
             (Reach::Isolated | Reach::Minority, Verdict::Loading | Verdict::Current) => {
                 Verdict::StaleSince(now)
             }
@@ -322,52 +285,6 @@ impl Judge {
             Reach::Connected => !self.is_settled(),
             Reach::Minority => !self.has_loaded,
             Reach::Alone | Reach::Searching | Reach::Isolated | Reach::LastWithQuorum => false,
-        }
-    }
-}
-
-/// Returns how many of these failures belong to the latest outage.
-fn lost_together(failures: &[Time]) -> usize {
-    let Some(latest) = failures.iter().max() else {
-        return 0;
-    };
-    failures
-        .iter()
-        .filter(|at| latest.since(**at) <= OUTAGE_WINDOW)
-        .count()
-}
-
-/// Whether this node would not be cut off by the loss of `failed` peers, even if these live members
-/// failed too.
-pub(crate) fn has_majority(
-    cx: &mut LayerContext<'_>,
-    failed: usize,
-    silent: &BTreeSet<Arc<str>>,
-) -> bool {
-    let quorum = Quorum::assuming(cx, |name| silent.contains(name));
-    has_majority_with(quorum, cx, failed, silent)
-}
-
-fn has_majority_with(
-    quorum: Quorum,
-    cx: &LayerContext<'_>,
-    failed: usize,
-    silent: &BTreeSet<Arc<str>>,
-) -> bool {
-    match quorum {
-        Quorum::Alive => true,
-        Quorum::Failed => false,
-        Quorum::Nowhere => {
-            let silent_peers = cx
-                .peers()
-                .filter(|peer| silent.contains(&peer.name))
-                .take(silent.len());
-            let lost = failed + silent_peers.count();
-            cx.peers()
-                .filter(|peer| !silent.contains(&peer.name))
-                .take(lost)
-                .count()
-                == lost
         }
     }
 }
@@ -405,7 +322,7 @@ impl Judge {
 
     /// Records whether a peer that is behind [waits](Behind::is_waiting) for other members.
     pub(crate) fn note_waiting(&mut self, peer: &str, is_waiting: bool) {
-        if !is_waiting || !self.is_newcomer {
+        if !is_waiting || self.has_ever_loaded {
             self.waiting_peers.remove(peer);
         } else if self.waiting_peers.len() < PEERS_MAX {
             self.waiting_peers.insert(peer.into());
@@ -446,24 +363,36 @@ impl Judge {
 
     pub(crate) fn review(&mut self, cx: &mut LayerContext<'_>, judged: Judged) {
         let now = cx.now();
+        let missed_former = cx.cx.search.missing_former.contains(&cx.number);
+        self.review_former_members(cx);
         let reach = self.reach(cx, judged);
         let before = self.verdict;
+        if missed_former && reach == Reach::Alone {
+            // Members that were never listed in this run are removed without an event.
+            self.peers_removed();
+        }
         self.note_absence(cx, reach);
-        self.is_waiting = self.awaits_others(cx, reach);
+        self.has_ever_loaded = cx.cx.search.caught_up.contains(&cx.number);
+        self.is_newcomer = !self.has_ever_loaded && self.expects_cluster(cx);
+        self.waiting_peers.retain(|peer| cx.is_live(peer));
+        let awaits_others = self.is_newcomer && self.awaits_others(cx, reach);
+        self.is_waiting = awaits_others || reach == Reach::Minority;
         let has_caught_up = mem::take(&mut self.has_matched)
-            || self.has_exhausted_peers(cx, judged, reach) && !self.is_waiting;
+            || self.has_exhausted_peers(cx, judged, reach) && !awaits_others;
         if self.verdict == Verdict::Loading && cx.slow_streams().next().is_some() {
             // On a slow line, even the first message of a copy can take minutes.
             self.waiting_since = None;
         }
-        self.is_newcomer = is_newcomer(cx);
         self.decide(now, reach, has_caught_up);
         if before == Verdict::Current && self.verdict == Verdict::StaleSince(now) {
             // Noticing a partition takes seconds, which count toward the age.
             self.verdict = Verdict::StaleSince(cx.cx.silent_since());
         }
         // Seeds that lead to no other replica show that this one is the whole cluster.
-        if self.has_loaded || reach == Reach::Alone && cx.cx.search.seeds == Attempt::Succeeded {
+        let is_whole_cluster =
+            reach == Reach::Alone && cx.cx.search.seeds == Attempt::Succeeded && !awaits_others;
+        if self.has_loaded || is_whole_cluster {
+            self.has_ever_loaded = true;
             remember_catching_up(cx);
         }
         self.decided_in = Some(cx.cx.inputs);
@@ -529,26 +458,50 @@ impl Judge {
         }
     }
 
-    /// Whether this replica has never caught up, and knows that the data is elsewhere: behind its seeds,
-    /// with a majority that it cannot reach, or with a quorum of voters.
-    fn awaits_others(&self, cx: &mut LayerContext<'_>, reach: Reach) -> bool {
-        if !is_newcomer(cx) {
-            return false;
+    /// Notes whether this replica misses most members of the previous run. A current peer makes up for
+    /// them.
+    fn review_former_members(&self, cx: &mut LayerContext<'_>) {
+        let misses_them = !self.has_ever_matched && {
+            let voters = self.known_voters(cx);
+            misses_former_members(cx, &voters)
+        };
+        let search = &mut cx.cx.search;
+        if misses_them {
+            search.missing_former.insert(cx.number);
+            return;
         }
-        let known = match &self.voters {
-            Some(voters) => voters.clone(),
-            None => cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default(),
-        };
-        let voters = if known.is_empty() {
-            &cx.cx.log.expected_voters
-        } else {
-            &known
-        };
-        let misses_voters =
-            !voters.is_empty() && Quorum::among(voters, cx, |_| false) != Quorum::Alive;
+        search.missing_former.remove(&cx.number);
+        if !self.has_ever_matched {
+            // From now on, this node sees its members fail.
+            search.former.clear();
+        }
+    }
+
+    fn known_voters(&self, cx: &mut LayerContext<'_>) -> Vec<String> {
+        self.voters.clone().unwrap_or_else(|| voters(cx))
+    }
+
+    /// Whether the cluster has voters, or this node is configured with some, and no quorum is alive.
+    fn misses_voters(&self, cx: &mut LayerContext<'_>) -> bool {
+        let mut voters = self.known_voters(cx);
+        if voters.is_empty() {
+            voters.clone_from(&cx.cx.log.expected_voters);
+        }
+        !voters.is_empty() && Quorum::among(&voters, cx, |_| false) != Quorum::Alive
+    }
+
+    /// Whether the settings or the previous run show that there should be other members.
+    fn expects_cluster(&self, cx: &mut LayerContext<'_>) -> bool {
+        let search = &cx.cx.search;
+        [search.seeds, search.rejoin] != [Attempt::NotConfigured; 2] || self.misses_voters(cx)
+    }
+
+    /// Whether a newcomer knows that the data is elsewhere: behind its seeds, with a majority that it
+    /// cannot reach, or with a quorum of voters.
+    fn awaits_others(&self, cx: &mut LayerContext<'_>, reach: Reach) -> bool {
         // One of the seeds has to begin a new cluster, even if the others start much later.
         let misses_seeds = has_unanswered_seeds(cx) && !cx.cx.search.is_seed;
-        misses_seeds || misses_voters || reach == Reach::Minority
+        misses_seeds || self.misses_voters(cx) || reach == Reach::Minority
     }
 
     fn has_exhausted_peers(&self, cx: &LayerContext<'_>, judged: Judged, reach: Reach) -> bool {
@@ -567,11 +520,12 @@ impl Judge {
 
     fn reach(&self, cx: &mut LayerContext<'_>, judged: Judged) -> Reach {
         let lost = lost_together(&cx.peer_failures()) + cx.outdated_peers();
+        let misses_former = cx.cx.search.missing_former.contains(&cx.number);
         if cx.peers().next().is_some() {
             let unreached = cx.cx.partition_check.unreached.clone();
-            let is_minority = (lost > 0 || !unreached.is_empty())
+            let has_lost_majority = (lost > 0 || !unreached.is_empty())
                 && !has_majority_with(self.quorum(cx, &unreached), cx, lost, &unreached);
-            return if is_minority {
+            return if misses_former || has_lost_majority {
                 Reach::Minority
             } else {
                 Reach::Connected
@@ -580,11 +534,8 @@ impl Judge {
         if !self.has_loaded && is_searching(cx, judged) {
             return Reach::Searching;
         }
-        let progress = cx.cx.search_progress();
-        let awaits_seeds = is_newcomer(cx) && has_unanswered_seeds(cx);
-        let found_no_member = (progress.has_failed || progress.deadline.is_some())
-            && (awaits_seeds || !cx.cx.detector_has_peers());
-        if lost == 0 && (self.has_loaded || !found_no_member) {
+        let has_failed_search = !self.has_loaded && has_failed_search(cx);
+        if lost == 0 && !misses_former && !has_failed_search {
             return Reach::Alone;
         }
         // A node that misses only the members in its snapshot has kept its disk. One that misses
@@ -599,11 +550,7 @@ impl Judge {
     }
 
     fn quorum(&self, cx: &mut LayerContext<'_>, silent: &BTreeSet<Arc<str>>) -> Quorum {
-        let is_lost = |name: &str| silent.contains(name);
-        match &self.voters {
-            Some(voters) => Quorum::among(voters, cx, is_lost),
-            None => Quorum::assuming(cx, is_lost),
-        }
+        Quorum::among(&self.known_voters(cx), cx, |name| silent.contains(name))
     }
 
     fn log_change(&self, cx: &mut LayerContext<'_>, judged: Judged, before: Verdict) {
@@ -629,11 +576,13 @@ impl Judge {
     }
 }
 
-/// Whether a replica expects a cluster that it has never caught up with.
-fn is_newcomer(cx: &LayerContext<'_>) -> bool {
-    let search = &cx.cx.search;
-    let expects_cluster = [search.seeds, search.rejoin] != [Attempt::NotConfigured; 2];
-    expects_cluster && !search.caught_up.contains(&cx.number)
+/// Whether an attempt to find the cluster has failed or run out of time. A member without this replica
+/// ends the search only for a replica that has caught up before.
+fn has_failed_search(cx: &LayerContext<'_>) -> bool {
+    let progress = cx.cx.search_progress();
+    let has_failed = progress.has_failed || progress.deadline.is_some();
+    let awaits_seeds = !cx.cx.search.caught_up.contains(&cx.number) && has_unanswered_seeds(cx);
+    has_failed && (awaits_seeds || !cx.cx.detector_has_peers())
 }
 
 fn has_unanswered_seeds(cx: &LayerContext<'_>) -> bool {
@@ -706,6 +655,10 @@ mod tests {
                 ],
             ),
             (
+                "a minority restarts",
+                vec![(1, Minority, false, Loading), (2, Minority, true, never)],
+            ),
+            (
                 "the failed members are reaped",
                 vec![
                     (0, Connected, true, Current),
@@ -748,11 +701,5 @@ mod tests {
         judge.copy_began();
         judge.decide(at(600), Reach::Connected, false);
         assert_eq!(judge.verdict, Verdict::Loading);
-    }
-
-    #[test]
-    fn old_failures_are_not_part_of_an_outage() {
-        assert_eq!(lost_together(&[]), 0);
-        assert_eq!(lost_together(&[at(10), at(1000), at(20), at(990)]), 2);
     }
 }

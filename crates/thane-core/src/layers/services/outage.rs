@@ -12,9 +12,11 @@ use std::time::Duration;
 
 use super::service_ports::{PortTestResult, PortTests};
 use crate::api::event::{Cause, Event};
-use crate::api::member::{State, Status};
+use crate::api::member::State;
 use crate::layer::LayerContext;
-use crate::layers::replication::{Quorum, has_majority};
+use crate::layers::replication::{
+    Quorum, has_majority, misses_former_members, missing_former_members, voters,
+};
 use crate::util::formulas::suspicion_timeout;
 use crate::util::time::Time;
 
@@ -160,7 +162,8 @@ impl Outage {
     /// Whether this node misses most of its former members, or has found them so recently that
     /// their services may still be on their way.
     pub(super) fn lacks_former_services(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        if misses_former_members(cx) || misses_whole_cluster(cx) {
+        let voters = voters(cx);
+        if misses_former_members(cx, &voters) || misses_whole_cluster(cx) {
             self.complete_at = Time::NEVER;
         } else if self.complete_at == Time::NEVER {
             self.complete_at = cx.now() + cx.config().probe_interval;
@@ -283,25 +286,6 @@ fn is_silence(cause: &Cause) -> bool {
     )
 }
 
-/// Whether this node has restarted while cut off, so that it does not know the services of most of
-/// its former members.
-fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
-    let missing = cx
-        .cx
-        .search
-        .former
-        .iter()
-        .filter(|name| is_missing(cx, name))
-        .count();
-    missing
-        >= cx
-            .live()
-            .saturating_sub(cx.cx.partition_check.unreached.len())
-            .max(1)
-        && cx.now().since_start() < cx.config().reconnect_timeout
-        && Quorum::find(cx) != Quorum::Alive
-}
-
 /// Whether this node reaches none of its seeds, and remembers no member whose services it is missing.
 /// That happens after a leave, a change of its name, or the loss of its snapshot. The seeds of a cell
 /// may all be in other cells, so they say nothing about its members.
@@ -313,24 +297,9 @@ pub(super) fn misses_whole_cluster(cx: &mut LayerContext<'_>) -> bool {
         && Quorum::find(cx) != Quorum::Alive
 }
 
-/// A peer on this side may have introduced a member without its services.
-fn is_missing(cx: &LayerContext<'_>, name: &str) -> bool {
-    let table = &cx.cx.table;
-    !cx.cx.is_listed(name)
-        || cx.cx.partition_check.unreached.contains(name)
-        || table
-            .find(name)
-            .is_some_and(|id| table[id].status == Some(Status::Failed))
-}
-
 /// Returns some of the former members that this node misses, for an error message.
 pub(super) fn missing_members(cx: &LayerContext<'_>) -> Vec<Arc<str>> {
-    let missing = cx
-        .cx
-        .search
-        .former
-        .iter()
-        .filter(|name| is_missing(cx, name));
+    let missing = missing_former_members(cx);
     missing.take(NAMED_MEMBERS_MAX).cloned().collect()
 }
 

@@ -160,11 +160,32 @@ impl Node {
                 .filter(|peer| !self.cx.is_listed(&peer.name))
                 .cloned(),
         );
+        // So must those that it is cut off from, or another restart would make it current.
+        let search = &self.cx.search;
+        let known = alive.iter().map(|peer| &peer.name).collect_set();
+        let is_missed = |name: &Arc<str>| {
+            !search.missing_former.is_empty()
+                && search.former.contains(name)
+                && !self.cx.is_listed(name)
+                && !known.contains(name)
+        };
+        let missed = self
+            .rejoin
+            .earlier
+            .iter()
+            .filter(|(name, _)| is_missed(name));
+        let mut failed = peers(|status| status == Status::Failed);
+        failed.extend(missed.map(|(name, addr)| Peer {
+            name: Arc::clone(name),
+            addr: *addr,
+        }));
+        let lost = self.lost_members().filter(|peer| !is_missed(&peer.name));
+        let lost = lost.collect();
         Restored {
             marks: self.marks(),
             alive,
-            failed: peers(|status| status == Status::Failed),
-            lost: self.lost_members().collect(),
+            failed,
+            lost,
             seen: self.serf.user_events.buffer().seen(),
         }
     }
@@ -411,8 +432,9 @@ impl Rejoin {
     /// Stops looking for a member that was removed on purpose. Without this, the last member of a
     /// cluster would stay stale.
     pub(in crate::node) fn stop_retrying(&mut self, cx: &mut Context, name: &str) {
-        cx.search.former.remove(name);
+        let was_missed = cx.search.former.remove(name) && !cx.search.missing_former.is_empty();
         let Some(at) = self.known.iter().position(|peer| *peer.name == *name) else {
+            cx.counters.lost_given_up += u64::from(was_missed);
             return;
         };
         self.known.remove(at);

@@ -261,6 +261,117 @@ fn newcomers_that_are_configured_with_voters_wait_for_a_quorum() {
 }
 
 #[test]
+fn a_voter_without_other_seeds_waits_for_a_quorum() {
+    for is_own_seed in [false, true] {
+        let mut world: World = World::new(0, Quality::good());
+        let config = Config::lan("a", world.next_addr());
+        let a = world.add_host(Config { kv: true, ..config });
+        world.start(a);
+        let voters = LogCommand::ExpectVoters(["a", "b", "c"].map(str::to_owned).into());
+        world.command(a, |node, now| node.handle(now, Input::Log(voters)));
+        if is_own_seed {
+            expect_join(&mut world, a);
+            join(&mut world, a, &[a]);
+        }
+        world.run_for(MINUTE);
+        assert_eq!(freshness(&world, a), Freshness::Loading, "{is_own_seed}");
+
+        let b = newcomer(&mut world, "b");
+        join(&mut world, b, &[a]);
+        world.run_for(Duration::from_secs(2));
+        assert!(all_current(&world, &[a, b]), "{is_own_seed}");
+    }
+}
+
+/// Crashes these members of a settled cluster, and restarts them on their own side of a partition. The
+/// other side writes a key.
+fn restarted_while_cut_off(seed: u64, members: usize, minority: &[usize]) -> Cluster {
+    let mut cluster = Cluster::new(seed, Quality::good(), &vec![true; members]);
+    cluster.write(0, vec![put("known", "value")]).unwrap();
+    cluster.world.run_for(Duration::from_secs(10));
+    for at in minority {
+        cluster.world.crash(cluster.hosts[*at], Crash::Process);
+    }
+    cluster.cut(minority);
+    cluster.write(0, vec![put("missed", "value")]).unwrap();
+    for at in minority {
+        cluster.world.restart(cluster.hosts[*at]);
+    }
+    cluster
+}
+
+fn is_never_current(world: &mut World, hosts: &[HostId]) -> bool {
+    let is_current = |world: &World| hosts.iter().any(|host| all_current(world, &[*host]));
+    world.run_until(2 * MINUTE, is_current);
+    !is_current(world)
+}
+
+#[test]
+fn members_that_restart_while_cut_off_do_not_become_current_among_themselves() {
+    for seed in 0..4 {
+        let mut cluster = restarted_while_cut_off(seed, 5, &[3, 4]);
+        let minority = cluster.hosts[3..].to_vec();
+        assert!(is_never_current(&mut cluster.world, &minority), "{seed}");
+
+        cluster.heal();
+        let has_healed = |world: &World| all_current(world, &minority);
+        cluster.world.run_until(5 * MINUTE, has_healed);
+        assert!(has_healed(&cluster.world), "{seed}");
+        assert!(cluster.view(4).get("missed").is_some(), "{seed}");
+    }
+}
+
+#[test]
+fn empty_members_do_not_make_a_restarted_minority_current() {
+    let Cluster {
+        mut world, hosts, ..
+    } = restarted_while_cut_off(0, 3, &[2]);
+    let mut side = vec![hosts[2]];
+    side.extend(["x", "y", "z"].map(|name| newcomer(&mut world, name)));
+    world.network_mut().heal();
+    world.partition(&side);
+    for host in &side[1..] {
+        join(&mut world, *host, &hosts[2..]);
+    }
+    assert!(is_never_current(&mut world, &side));
+
+    for name in ["n0", "n1"] {
+        world.command(hosts[2], |node, now| {
+            node.force_leave(now, name, thane_core::Prune::Keep)
+        });
+    }
+    world.run_for(Duration::from_secs(10));
+    assert!(all_current(&world, &side));
+}
+
+#[test]
+fn a_majority_that_restarts_is_current_without_the_rest() {
+    let mut cluster = Cluster::new(0, Quality::good(), &[true; 3]);
+    cluster.world.run_for(Duration::from_secs(10));
+    let hosts = cluster.hosts.clone();
+    for host in &hosts {
+        cluster.world.crash(*host, Crash::Process);
+    }
+    for host in &hosts[..2] {
+        cluster.world.restart(*host);
+    }
+    cluster.world.run_for(Duration::from_secs(20));
+    assert!(all_current(&cluster.world, &hosts[..2]));
+}
+
+#[test]
+fn a_newcomer_does_not_become_current_in_a_minority() {
+    let mut cluster = Cluster::new(0, Quality::good(), &[false; 5]);
+    cluster.world.run_for(Duration::from_secs(10));
+    let world = &mut cluster.world;
+    let host = newcomer(world, "new");
+    world.partition(&[cluster.hosts[0], host]);
+    world.run_for(2 * MINUTE);
+    join(world, host, &cluster.hosts[..1]);
+    assert!(is_never_current(world, &[host]));
+}
+
+#[test]
 fn an_empty_replica_does_not_replace_the_seeds_of_a_newcomer() {
     let Cluster {
         mut world, hosts, ..

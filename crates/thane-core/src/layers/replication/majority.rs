@@ -1,0 +1,149 @@
+//! Which side of a partition a node is on: the side with a quorum of the voters, or else the larger one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane_wire::stream::CALLS_LAYER;
+
+use crate::layer::{Layer, LayerContext};
+use crate::util::time::Time;
+
+/// Members that failed within this time of each other were probably lost to the same partition. If
+/// older failures counted, a cluster whose machines are routinely replaced without leaving would
+/// look partitioned.
+const OUTAGE_WINDOW: Duration = Duration::from_secs(300);
+
+/// Where a majority of the voters is, according to the member list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Quorum {
+    Alive,
+    /// A majority has failed, and may be running on the other side of a partition.
+    Failed,
+    /// There are no voters, or no side can have a majority of them.
+    Nowhere,
+}
+
+impl Quorum {
+    pub(crate) fn find(cx: &mut LayerContext<'_>) -> Self {
+        Self::assuming(cx, |_| false)
+    }
+
+    /// Like [`Quorum::find`], but also counts the live members that are `is_lost` as failed.
+    pub(crate) fn assuming(cx: &mut LayerContext<'_>, is_lost: impl Fn(&str) -> bool) -> Self {
+        Self::among(&voters(cx), cx, is_lost)
+    }
+
+    pub(super) fn among(
+        voters: &[String],
+        cx: &LayerContext<'_>,
+        is_lost: impl Fn(&str) -> bool,
+    ) -> Self {
+        let is_lost = |name: &str| is_lost(name) || cx.cx.is_outdated(name);
+        let alive = voters
+            .iter()
+            .filter(|name| cx.is_live(name) && !is_lost(name));
+        let failed = voters
+            .iter()
+            .filter(|name| cx.is_failed(name) || is_lost(name));
+        if alive.count() > voters.len() / 2 {
+            Self::Alive
+        } else if failed.count() > voters.len() / 2 {
+            Self::Failed
+        } else {
+            Self::Nowhere
+        }
+    }
+}
+
+/// Returns the voters that the cluster has announced, if any.
+pub(crate) fn voters(cx: &mut LayerContext<'_>) -> Vec<String> {
+    cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default()
+}
+
+/// Returns how many of these failures belong to the latest outage.
+pub(super) fn lost_together(failures: &[Time]) -> usize {
+    let Some(latest) = failures.iter().max() else {
+        return 0;
+    };
+    failures
+        .iter()
+        .filter(|at| latest.since(**at) <= OUTAGE_WINDOW)
+        .count()
+}
+
+/// Whether this node would not be cut off by the loss of `failed` peers, even if these live members
+/// failed too.
+pub(crate) fn has_majority(
+    cx: &mut LayerContext<'_>,
+    failed: usize,
+    silent: &BTreeSet<Arc<str>>,
+) -> bool {
+    let quorum = Quorum::assuming(cx, |name| silent.contains(name));
+    has_majority_with(quorum, cx, failed, silent)
+}
+
+pub(super) fn has_majority_with(
+    quorum: Quorum,
+    cx: &LayerContext<'_>,
+    failed: usize,
+    silent: &BTreeSet<Arc<str>>,
+) -> bool {
+    match quorum {
+        Quorum::Alive => true,
+        Quorum::Failed => false,
+        Quorum::Nowhere => {
+            let silent_peers = cx
+                .peers()
+                .filter(|peer| silent.contains(&peer.name))
+                .take(silent.len());
+            let lost = failed + silent_peers.count();
+            cx.peers()
+                .filter(|peer| !silent.contains(&peer.name))
+                .take(lost)
+                .count()
+                == lost
+        }
+    }
+}
+
+/// Whether this node has restarted on the losing side of what may be a partition. New members do not
+/// make up for the missing ones, because they have none of their data.
+pub(crate) fn misses_former_members(cx: &LayerContext<'_>, voters: &[String]) -> bool {
+    let former = &cx.cx.search.former;
+    // By then, a node that had kept running would have forgotten them too.
+    if former.is_empty() || cx.now().since_start() >= cx.config().reconnect_timeout {
+        return false;
+    }
+    let is_lost = |name: &str| former.contains(name) && is_missing(cx, name);
+    match Quorum::among(voters, cx, is_lost) {
+        Quorum::Alive => false,
+        Quorum::Failed => true,
+        Quorum::Nowhere => 2 * missing_former_members(cx).count() > former.len(),
+    }
+}
+
+/// Returns the members of the previous run that this node has not found.
+pub(crate) fn missing_former_members<'a>(
+    cx: &'a LayerContext<'_>,
+) -> impl Iterator<Item = &'a Arc<str>> {
+    let former = cx.cx.search.former.iter();
+    former.filter(|name| is_missing(cx, name))
+}
+
+/// A peer on this side may have introduced a member that is on the other.
+fn is_missing(cx: &LayerContext<'_>, name: &str) -> bool {
+    !cx.cx.is_listed(name) || cx.is_failed(name) || cx.cx.partition_check.unreached.contains(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_failures_are_not_part_of_an_outage() {
+        let at = |seconds| Time::from_start(Duration::from_secs(seconds));
+        assert_eq!(lost_together(&[]), 0);
+        assert_eq!(lost_together(&[at(10), at(1000), at(20), at(990)]), 2);
+    }
+}
