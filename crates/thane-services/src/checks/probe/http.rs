@@ -42,6 +42,8 @@ const PUBLIC_HEADERS: [&str; 4] = ["Accept", "Content-Type", "Host", "User-Agent
 const SECRET_BYTES_MIN: usize = 6;
 /// What replaces a secret in a check's output. It is no longer than any secret.
 const HIDDEN: &str = "<...>";
+/// What replaces a response whose secrets cannot be hidden one by one.
+const WITHHELD: &str = "(the response repeats a secret of the request)";
 
 /// The HTTP settings of a check.
 #[derive(Debug, Clone, Copy)]
@@ -80,20 +82,34 @@ impl Call<'_> {
     }
 
     /// Hides the secrets that a response repeats, as error pages do. A server may escape them, which
-    /// leaves only their runs of letters and digits intact, so those are hidden too.
+    /// leaves only their runs of letters and digits intact, so those are hidden too. If all the runs of
+    /// a secret are too short for that, and the response has them all, none of it is shown.
     fn without_echoes(&self, response: &str) -> String {
         let secrets = self.secrets();
-        let runs = (secrets.iter()).flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric()));
-        let parts = secrets.iter().map(String::as_str).chain(runs);
+        let all_runs = secrets.iter().flat_map(|secret| runs(secret));
+        let parts = secrets.iter().map(String::as_str).chain(all_runs);
         // The longest come first, because they may contain others.
         let parts: BTreeSet<_> = parts
             .filter(|part| part.len() >= SECRET_BYTES_MIN)
             .map(|part| (Reverse(part.len()), part))
             .collect();
-        parts.iter().fold(response.to_owned(), |text, (_, part)| {
+        let shown = parts.iter().fold(response.to_owned(), |text, (_, part)| {
             text.replace(part, HIDDEN)
-        })
+        });
+        let is_repeated = |secret: &String| {
+            secret.len() >= SECRET_BYTES_MIN && runs(secret).all(|run| shown.contains(run))
+        };
+        if secrets.iter().any(is_repeated) {
+            WITHHELD.to_owned()
+        } else {
+            shown
+        }
     }
+}
+
+/// The runs of letters and digits in a text.
+fn runs(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_ascii_alphanumeric())
 }
 
 pub(super) async fn run(
@@ -294,6 +310,7 @@ mod tests {
             ("Authorization", "Bearer 0123456789"),
             ("Accept", "application/json"),
             ("X-Key", "AbCdEf12/GhIjKl+9="),
+            ("X-Password", "Tr0u/b4d&r"),
         ];
         let header = header.map(|(name, value)| (name.to_owned(), vec![value.to_owned()]));
         let call = Call {
@@ -315,6 +332,7 @@ mod tests {
             (r"AbCdEf12\/GhIjKl+9=", r"<...>\/<...>+9="),
             ("%3DAbCdEf12%2FGhIjKl%2B9", "%3D<...>%2F<...>%2B9"),
             (r#"{"pin":"correct-horse"}"#, r#"{"pin":"<...>-horse"}"#),
+            (r"bad password Tr0u\/b4d&amp;r", WITHHELD),
             ("true application/json", "true application/json"),
         ] {
             assert_eq!(call.without_echoes(response), shown);
