@@ -614,7 +614,6 @@ fn message(cursor: &mut Cursor<'_>) -> Vec<u8> {
                 Finding::Refused,
                 Finding::Responded,
                 Finding::Unreachable,
-                Finding::Stopping,
             ];
             let finding = findings[usize::from(coordinate) % findings.len()];
             match cursor.byte() % 6 {

@@ -40,7 +40,7 @@ use bytes::Bytes;
 #[doc(hidden)]
 pub use thane_core::calls::Patience;
 pub use thane_core::calls::{BODY_BYTES_MAX, WAITING_MAX};
-use thane_core::calls::{Command, Notification, Reconnect, Status};
+use thane_core::calls::{Command, Notification, Status};
 use thane_core::identity::Role;
 use thane_core::topics::authority::GROUPS_MAX;
 use thane_core::{Answer, CommandError, Input};
@@ -515,7 +515,7 @@ impl Node {
     pub(crate) async fn reconnect(&self, members: Vec<String>) {
         // This fails only if the node has stopped, which the caller's next call reports.
         _ = self
-            .command_layer(thane_core::calls::NUMBER, Reconnect { members }.encode())
+            .submit(Input::Call(Command::Reconnect { members }))
             .await;
     }
 

@@ -28,7 +28,6 @@
 mod absence;
 pub mod catalog;
 pub mod external;
-mod placement;
 pub mod prepared;
 mod record;
 
@@ -46,9 +45,8 @@ use thane_wire::CollectExt;
 use tokio::sync::{Mutex, watch};
 
 pub use self::catalog::{Catalog, Index, Instance, InstanceEvent, MEMBER_CHECK, Subject};
-pub use self::placement::Locality;
 pub use self::record::{
-    Check, Health, NodeRecord, Record, RecordId, Service, ServiceAddress, Weights,
+    Check, Health, Locality, NodeRecord, Record, RecordId, Service, ServiceAddress, Weights,
 };
 use crate::Error;
 use crate::access::{Kind, Principal};

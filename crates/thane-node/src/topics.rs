@@ -52,7 +52,7 @@ pub use thane_core::topics::{
     Delivery, GapReason, Lag, PortableCursor, Pressure, Sender, SequencedBy, VersionVector, limits,
     stop,
 };
-use thane_core::topics::{NUMBER, RebuildCommand, View};
+use thane_core::topics::{NUMBER, View};
 use thane_core::{Answer, CommandError, Input};
 use thane_wire::CollectExt;
 use tokio::time::sleep;
@@ -220,10 +220,13 @@ impl Node {
         backup_time: u64,
         names: Vec<String>,
     ) -> Result<Vec<String>, CommandError> {
-        let command = thane_wire::wire::encode(&RebuildCommand::Begin { backup_time, names });
-        let response = self.command_layer(NUMBER, command).await?;
+        let command = TopicCommand::Rebuild { backup_time, names };
+        let answer = self.ask_topics(command).await?;
         self.commit_topics("the restore was announced").await?;
-        thane_wire::wire::decode(&response).map_err(|error| unexpected(&error))
+        match answer {
+            TopicAnswer::Unprotected(names) => Ok(names),
+            other => Err(unexpected(&other)),
+        }
     }
 
     /// Deletes a topic and its messages, on all members.

@@ -11,14 +11,13 @@ use crate::forms::wrap;
 use crate::restore::Upload;
 use crate::sequencer::Sequencer;
 
-/// The encoding version with consistent keys. Without keys, the state uses the [`Sequencer`]'s
-/// encoding, which earlier voters can read.
+/// The first version with consistent keys. Stored snapshots with a lower one have only the
+/// [`Sequencer`].
 const VERSION_WITH_KEYS: u8 = 3;
-/// The encoding version used while a backup is being uploaded.
+/// The first version with the upload of a backup.
 const VERSION_WITH_UPLOAD: u8 = 4;
-/// Like [`VERSION_WITH_UPLOAD`], but for keys that were resized. Earlier voters would apply the
-/// wrong limits.
-const VERSION_WITH_CAPACITY: u8 = 5;
+/// The current version, whose keys may have been resized.
+const VERSION: u8 = 5;
 /// Only on disk: the number of keys that are stored separately, and then the state without them.
 const VERSION_WITH_SEPARATE_KEYS: u8 = 6;
 
@@ -75,23 +74,11 @@ impl GroupState {
 
     pub(crate) fn encode(&self) -> Bytes {
         let sequencer = self.sequencer.encode();
-        if self.keys.revision() == 0 && self.upload.is_empty() {
-            return sequencer;
-        }
-        let version = if self.keys.is_resized() {
-            VERSION_WITH_CAPACITY
-        } else if self.upload.is_empty() {
-            VERSION_WITH_KEYS
-        } else {
-            VERSION_WITH_UPLOAD
-        };
         let mut out = wrap(
-            |w| _ = w.uint(version).bytes(&sequencer),
+            |w| _ = w.uint(VERSION).bytes(&sequencer),
             self.keys.encode(),
         );
-        if version >= VERSION_WITH_UPLOAD {
-            self.upload.write(&mut Writer::rpc(&mut out));
-        }
+        self.upload.write(&mut Writer::rpc(&mut out));
         out.into()
     }
 
@@ -125,7 +112,7 @@ impl GroupState {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let r = &mut Reader::new(bytes);
         let version = r.u8("version")?;
-        if !(VERSION_WITH_KEYS..=VERSION_WITH_CAPACITY).contains(&version) {
+        if !(VERSION_WITH_KEYS..=VERSION).contains(&version) {
             return Ok(Self {
                 sequencer: Sequencer::decode(bytes)?,
                 ..Self::default()

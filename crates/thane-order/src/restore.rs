@@ -248,14 +248,6 @@ mod tests {
     }
 
     #[test]
-    fn a_raft_snapshot_needs_the_new_format_only_during_an_upload() {
-        let live = &put(0, "live");
-        let [first, second, commit] = &steps(1, "a", 0);
-        assert_eq!(applied([live, first]).encode()[0], 4);
-        assert_eq!(applied([live, first, second, commit]).encode()[0], 3);
-    }
-
-    #[test]
     fn the_first_version_of_the_log_entries_and_the_raft_snapshot_is_still_read() {
         let part = RestoreStep::Part {
             id: 7,

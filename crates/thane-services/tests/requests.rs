@@ -232,10 +232,7 @@ fn the_keys_of_consul_1_20_mean_the_same_in_requests_and_files() {
         spec
     );
     assert_eq!(
-        (
-            spec.service.socket_path(),
-            spec.service.locality().unwrap().zone
-        ),
+        (&*spec.service.socket_path, &*spec.service.locality.zone),
         ("/run/w.sock", "eu-a")
     );
     let [http, udp, tls, h2ping] = &spec.checks[..] else {

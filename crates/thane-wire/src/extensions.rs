@@ -81,8 +81,7 @@ pub enum Finding {
     Responded = 3,
     /// The member is marked unreachable. Only this finding is gossiped.
     Unreachable = 4,
-    /// The member itself is shutting down.
-    Stopping = 5,
+    // The number 5 is retired, and must not be reused.
 }
 
 /// A stable hash of a name. It is not cryptographic.
@@ -176,9 +175,9 @@ impl Heartbeat {
 
 impl<'a> Report<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
-        use Finding::{Missing, Refused, Responded, Silent, Stopping, Unreachable};
+        use Finding::{Missing, Refused, Responded, Silent, Unreachable};
         let (&number, rest) = body.split_first().ok_or(TOO_SHORT)?;
-        let findings = [Missing, Silent, Refused, Responded, Unreachable, Stopping];
+        let findings = [Missing, Silent, Refused, Responded, Unreachable];
         let finding = *findings
             .get(usize::from(number))
             .ok_or(DecodeError::OutOfRange { field: "finding" })?;
@@ -249,7 +248,7 @@ mod tests {
                 from: "b",
             }),
             Message::Report(Report {
-                finding: Finding::Stopping,
+                finding: Finding::Unreachable,
                 incarnation: u32::MAX,
                 node: "a",
                 from: "a",

@@ -22,7 +22,7 @@ impl Refusal {
 
         if meeting.is_adopted_recovery_again() {
             format!(
-                "The voter there runs an earlier release, which keeps its log after an adoption. \
+                "The voter there has kept its log through an adoption under Thane 0.1.3. \
                  Stop it, delete order.redb from its data directory, run \
                  'thane voters adopt {theirs}' here, and start it with this cluster's -voters"
             )

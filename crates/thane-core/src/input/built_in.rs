@@ -7,8 +7,7 @@ use thane_wire::wire;
 
 use crate::api::output::CommandError;
 use crate::input::Input;
-use crate::layers::command::{execute, execute_any, execute_bytes, execute_encoded};
-use crate::layers::kv::backup::BackupCommand;
+use crate::layers::command::{execute, execute_bytes, execute_encoded};
 use crate::layers::kv::command::{KvAnswer, KvCommand};
 use crate::layers::operator::{self, command::OperatorCommand};
 use crate::layers::services::command::{ServicesAnswer, ServicesCommand};
@@ -51,7 +50,7 @@ impl Node {
     ) -> Result<Bytes, CommandError> {
         match layer {
             kv::SHARED_NUMBER | kv::SYSTEM_NUMBER => self.ask_layer(now, layer, |target, cx| {
-                execute_bytes(target, cx, command, execute_any::<KvCommand, BackupCommand>)
+                execute_bytes(target, cx, command, execute_encoded::<KvCommand>)
             }),
             operator::NUMBER => self.ask_layer(now, layer, |target, cx| {
                 execute_bytes(target, cx, command, execute_encoded::<OperatorCommand>)

@@ -22,12 +22,11 @@ use thane_wire::{CollectExt, DecodeError};
 
 use self::inbound::Inbound;
 pub use self::patience::Patience;
-pub use self::reconnect::Reconnect;
-use self::reconnect::{Attempts, InternalCommand};
+use self::reconnect::Attempts;
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::{Layer, LayerContext, Refused, Talk};
-use crate::layers::command::{self, execute_any};
+use crate::layers::command::{self, execute_encoded};
 use crate::membership::capabilities::OUTDATED_REMEDY;
 use crate::trust::grant::Role;
 use crate::util::time::Time;
@@ -83,6 +82,11 @@ pub enum Command {
         status: Status,
         /// The response body.
         body: Bytes,
+    },
+    /// Rejoins one of these members. Each attempt picks a different member.
+    Reconnect {
+        /// The names of the members.
+        members: Vec<String>,
     },
 }
 
@@ -173,7 +177,8 @@ enum Message {
 }
 
 wire! {
-    enum Command { 0 Call { member, line: Byte, service: Byte, id, body }, 1 Answer { stream, id, status, body } }
+    enum Command { 0 Call { member, line: Byte, service: Byte, id, body }, 1 Answer { stream, id, status, body },
+        2 Reconnect { members } }
     enum Status { 0 Answered, 1 Busy, 2 NoService, 3 Broken, 4 Unreached }
     enum Notification { 0 Called { stream, id, service: Byte, by, body }, 1 Ended { id, status, body } }
     enum Message { 0 Call { id, service: Byte, by, body, proof: Last }, 1 Answer { id, status, body } }
@@ -405,6 +410,7 @@ impl command::Command for Command {
 
     fn execute(self, calls: &mut Calls, cx: &mut LayerContext<'_>) -> Result<(), Error> {
         match self {
+            Self::Reconnect { members } => calls.reconnects.start(cx, &members),
             Self::Call {
                 member,
                 line,
@@ -449,8 +455,7 @@ impl Layer for Calls {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        execute_any::<Command, InternalCommand>(self, cx, command)
-            .map_err(|error| error.to_string())
+        execute_encoded::<Command>(self, cx, command).map_err(|error| error.to_string())
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
@@ -533,6 +538,11 @@ impl Layer for Calls {
                     // the caller.
                     cx.close(stream);
                     self.inbound.remove(stream);
+                    if cx.cx.is_outdated(&by) {
+                        // The log has already named the member, which keeps calling.
+                        cx.counters().messages_dropped += 1;
+                        return;
+                    }
                     return cx.drop_message("call_not_proven", || format!("refused a call: {why}"));
                 }
                 if !self.admit(cx, stream, service, &by) {

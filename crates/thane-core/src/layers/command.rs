@@ -65,17 +65,3 @@ pub(crate) fn execute_encoded<C: Command>(
         .map_err(|error| Error::invalid(error.to_string()))?;
     Ok(wire::encode(&command.execute(layer, cx)?).into())
 }
-
-/// Like [`execute_encoded`], for a layer that has an enum of internal commands too. The public enum
-/// cannot grow, so new commands go into the internal one. Their numbers must not overlap.
-pub(crate) fn execute_any<Public: Command, Internal: Command<Layer = Public::Layer>>(
-    layer: &mut Public::Layer,
-    cx: &mut LayerContext<'_>,
-    command: &[u8],
-) -> Result<Bytes, Error> {
-    let number = Bytes::copy_from_slice(command.get(..1).unwrap_or_default());
-    match wire::decode::<Internal>(&number) {
-        Err(wire::UNKNOWN) => execute_encoded::<Public>(layer, cx, command),
-        _ => execute_encoded::<Internal>(layer, cx, command),
-    }
-}

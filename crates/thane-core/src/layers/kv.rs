@@ -56,7 +56,6 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use thane_wire::Error;
 
-use self::backup::BackupCommand;
 use self::command::KvCommand;
 use self::contents::Contents;
 pub use self::counters::RESETS_PREFIX;
@@ -75,7 +74,7 @@ pub use self::write::{Dot, Kind};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::command::execute_any;
+use crate::layers::command::execute_encoded;
 use crate::layers::replication::{Custody, PeerState};
 pub use crate::migrate::v0_1_1::SET_ASIDE_PREFIX;
 
@@ -284,8 +283,7 @@ impl Layer for Kv {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        execute_any::<KvCommand, BackupCommand>(self, cx, command)
-            .map_err(|error| error.to_string())
+        execute_encoded::<KvCommand>(self, cx, command).map_err(|error| error.to_string())
     }
 
     fn on_persisted(

@@ -53,7 +53,7 @@ pub use self::view::{Change, Doubts, View};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::command::execute_any;
+use crate::layers::command::execute_encoded;
 use crate::layers::replication::{Judged, Verdict};
 use crate::util::time::Time;
 
@@ -301,8 +301,7 @@ impl Layer for Services {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        execute_any::<ServicesCommand, PortTestResult>(self, cx, command)
-            .map_err(|error| error.to_string())
+        execute_encoded::<ServicesCommand>(self, cx, command).map_err(|error| error.to_string())
     }
 
     fn on_persisted(

@@ -86,7 +86,6 @@ use self::optimistic::EarlyBatches;
 use self::persistence::Persistence;
 pub(crate) use self::persistence::is_definition_row;
 #[doc(hidden)]
-pub use self::rebuild::RebuildCommand;
 use self::registry::{Definition, Registry};
 pub(crate) use self::relocation::{
     persisted_members, persisted_voters, remove_all_but_own_key, remove_authority,
@@ -101,7 +100,7 @@ use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::cluster_log::{ClusterLog, VoterList};
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::command::execute_any;
+use crate::layers::command::execute_encoded;
 use crate::layers::replication::{AntiEntropySchedule, Custody, Judge, Rumors};
 pub use crate::layers::stop;
 use crate::layers::stop::Rule;
@@ -478,8 +477,7 @@ impl Layer for Topics {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        execute_any::<TopicCommand, RebuildCommand>(self, cx, command)
-            .map_err(|error| error.to_string())
+        execute_encoded::<TopicCommand>(self, cx, command).map_err(|error| error.to_string())
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {

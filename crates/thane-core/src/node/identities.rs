@@ -147,7 +147,7 @@ impl Node {
                 .copied()
                 .filter(|id| !self.cx.is_secure(*id));
             self.close_streams(plain.collect(), "this node now requires identities");
-            // Earlier releases may have dropped the signature on its way to some members.
+            // Serf members may have dropped the signature on its way to some members.
             self.announce_again();
             self.gatekeeper.greet_all(&mut self.cx);
             self.layers.tell_identities_required(&mut self.cx);

@@ -8,7 +8,7 @@
 //!
 //! All other checkpoints also have a list of subjects, and a record at or before the horizon is
 //! valid only if its subject is listed. This release signs such a checkpoint only to retire join
-//! tokens, but applies those of earlier releases too.
+//! tokens, but applies the stored ones of earlier releases too.
 //!
 //! * The list names subjects, not versions, so a later version or a revocation that the signer had
 //!   not seen still counts.
@@ -36,7 +36,7 @@ use super::record::{Record, kind};
 use super::signature::PublicKey;
 
 const VERSION: u32 = 1;
-/// The version of the checkpoint about expiry, which earlier releases store but do not apply.
+/// The version of the checkpoint about expiry.
 const EXPIRY_VERSION: u32 = 2;
 /// Lists of tokens are divided into this many parts.
 const TOKEN_PARTS: u8 = 8;

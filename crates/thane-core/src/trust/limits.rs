@@ -1,9 +1,8 @@
 //! Limits of the operator records.
 
-/// Maximum number of fingerprints in one message. Earlier releases also limit policies, tokens and
-/// the revocations of tokens to this number.
+/// Maximum number of fingerprints in one message. The limits of the records derive from it.
 pub const RECORDS_MAX: u64 = 65_536;
-/// The total size to which earlier releases limit those records.
+/// The total size from which the limits of the records derive.
 pub const BYTES_MAX: u64 = 16 << 20;
 /// Maximum number of policies and tokens. Revocations, deletions and checkpoints do not count, so
 /// that access can always be withdrawn, and a full table can always be emptied.

@@ -141,10 +141,10 @@ fn tagged_addresses(service: &Service) -> Addresses<'_> {
             },
         )
     });
-    let given = service.named_addresses();
+    let given = service.tagged_addresses.iter();
     let given = given.map(|(name, ServiceAddress { address, port })| {
         (
-            name,
+            name.as_str(),
             AddressEntry {
                 address,
                 port: *port,
@@ -238,9 +238,9 @@ impl<'a> ServiceEntry<'a> {
             port: service.port,
             address: &service.address,
             tagged_addresses: tagged_addresses(service),
-            socket_path: service.socket_path(),
-            locality: service
-                .locality()
+            socket_path: &service.socket_path,
+            locality: Some(&service.locality)
+                .filter(|locality| !locality.is_empty())
                 .map(|Locality { region, zone }| LocalityEntry { region, zone }),
             weights: service.weights.into(),
             enable_tag_override: service.enable_tag_override,

@@ -16,8 +16,6 @@ pub enum Enforcement {
     Enforced,
     /// It serves them without regard to the policies.
     Open,
-    /// It replicates the policies, and does not announce whether it applies them.
-    Unknown,
 }
 
 impl Enforcement {
@@ -28,7 +26,6 @@ impl Enforcement {
         let announced = match self {
             Self::Enforced => Capabilities::ENFORCES_ACL,
             Self::Open => Capabilities::IGNORES_ACL,
-            Self::Unknown => Capabilities::NONE,
         };
         config.abilities = config.abilities | announced;
     }
@@ -37,19 +34,16 @@ impl Enforcement {
     fn of(announced: Capabilities) -> Option<Self> {
         let runs = |layer| announced.has(Capabilities::layer(layer));
         if announced.has(Capabilities::ENFORCES_ACL) {
-            Some(Self::Enforced)
-        } else if runs(operator::NUMBER) {
-            Some(if announced.has(Capabilities::IGNORES_ACL) {
-                Self::Open
-            } else {
-                Self::Unknown
-            })
-        } else {
-            [calls::NUMBER, kv::NUMBER, services::NUMBER]
-                .into_iter()
-                .any(runs)
-                .then_some(Self::Open)
+            return Some(Self::Enforced);
         }
+        let layers = [
+            operator::NUMBER,
+            calls::NUMBER,
+            kv::NUMBER,
+            services::NUMBER,
+        ];
+        let has_data = layers.into_iter().any(runs) && !announced.is_outdated();
+        has_data.then_some(Self::Open)
     }
 }
 
@@ -89,14 +83,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_member_that_may_have_policies_has_to_announce_anything() {
+    fn a_member_with_data_is_open_unless_it_announces_otherwise() {
         let with_store = Capabilities::CORE | Capabilities::layer(kv::NUMBER);
         let with_policies = with_store | Capabilities::layer(operator::NUMBER);
         for (announced, expected) in [
             (Capabilities::NONE, None),
             (Capabilities::CORE, None),
             (with_store, Some(Enforcement::Open)),
-            (with_policies, Some(Enforcement::Unknown)),
+            (with_policies, Some(Enforcement::Open)),
             (
                 with_policies | Capabilities::IGNORES_ACL,
                 Some(Enforcement::Open),

@@ -2,14 +2,12 @@
 
 use bytes::Bytes;
 pub use thane_core::kv::RESETS_PREFIX;
-use thane_core::kv::backup::{BackupAnswer, BackupCommand};
 pub use thane_core::kv::backup::{
     CounterTotal, SavedKey, SavedPart, check_history, parts, version,
 };
-use thane_core::kv::{NUMBER, SHARED_NUMBER, SYSTEM_NUMBER};
-use thane_wire::wire;
+use thane_core::kv::command::{KvAnswer, KvCommand};
 
-use super::{Edit, Kv, Value, Which};
+use super::{Edit, Kv, Value};
 use crate::Error;
 
 /// Maximum number of keys in one command, and their approximate maximum size.
@@ -21,11 +19,14 @@ const BATCH_BYTES: usize = 1 << 20;
 /// # Errors
 /// If the node has no such store, or has stopped.
 pub async fn history(kv: &Kv, prefix: &str) -> Result<Bytes, Error> {
-    let save = BackupCommand::Save {
+    let save = KvCommand::SaveHistory {
         now: kv.node.host().unix_ms(),
         prefix: prefix.to_owned(),
     };
-    execute(kv, &save).await
+    match kv.ask(save).await? {
+        KvAnswer::History(history) => Ok(history),
+        other => Err(unexpected(&other)),
+    }
 }
 
 /// Encodes the writes of a key, for a backup that also stores `value`.
@@ -42,7 +43,7 @@ pub async fn merge(
     history: Bytes,
     keys: impl Iterator<Item = SavedKey>,
 ) -> Result<(), Error> {
-    execute(kv, &BackupCommand::Begin { history }).await?;
+    execute(kv, KvCommand::BeginMerge { history }).await?;
     let mut keys = keys.peekable();
     while keys.peek().is_some() {
         let mut batch = Vec::new();
@@ -54,14 +55,14 @@ pub async fn merge(
         }
         execute(
             kv,
-            &BackupCommand::Merge {
+            KvCommand::Merge {
                 now: kv.node.host().unix_ms(),
                 keys: batch,
             },
         )
         .await?;
     }
-    execute(kv, &BackupCommand::Finish).await.map(drop)
+    execute(kv, KvCommand::FinishMerge).await
 }
 
 /// Sets the values of counters. Unlike increments, concurrent calls on several members do not add
@@ -72,27 +73,18 @@ pub async fn merge(
 pub async fn set_counters(kv: &Kv, counters: Vec<CounterTotal>) -> Result<(), Error> {
     kv.node.ensure_admitted()?;
     let now = kv.node.host().unix_ms();
-    execute(kv, &BackupCommand::Correct { now, counters })
-        .await
-        .map(drop)
+    execute(kv, KvCommand::Correct { now, counters }).await
 }
 
-async fn execute(kv: &Kv, command: &BackupCommand) -> Result<Bytes, Error> {
-    let layer = match kv.which {
-        Which::Own => NUMBER,
-        Which::Shared => SHARED_NUMBER,
-        Which::System => SYSTEM_NUMBER,
-    };
-    let answer = kv
-        .node
-        .command_layer(layer, Bytes::from(wire::encode(command)))
-        .await?;
-    let BackupAnswer { history, number } =
-        wire::decode(&answer).map_err(|error| Error::internal(error.to_string()))?;
-    if !matches!(command, BackupCommand::Save { .. }) {
-        kv.persisted(number).await?;
+async fn execute(kv: &Kv, command: KvCommand) -> Result<(), Error> {
+    match kv.ask(command).await? {
+        KvAnswer::Written { number, .. } => Ok(kv.persisted(number).await?),
+        other => Err(unexpected(&other)),
     }
-    Ok(history)
+}
+
+fn unexpected(answer: &KvAnswer) -> Error {
+    Error::internal(format!("unexpected response from the store: {answer:?}"))
 }
 
 /// Reduces a huge counter to a few parts, in short steps, so that one more step can delete it. The
@@ -100,13 +92,14 @@ async fn execute(kv: &Kv, command: &BackupCommand) -> Result<Bytes, Error> {
 pub(super) async fn shrink_counter(kv: &Kv, edit: &mut Edit) -> Result<(), Error> {
     for _ in 0..kv.view().parts(&edit.key) / thane_core::kv::backup::ABSORBED_MAX {
         kv.node.ensure_admitted()?;
-        let command = BackupCommand::Absorb {
+        let command = KvCommand::Absorb {
             key: edit.key.clone(),
             expects: edit.expects,
         };
-        let Ok(version) = wire::decode(&execute(kv, &command).await?) else {
+        let KvAnswer::Absorbed { number, version } = kv.ask(command).await? else {
             break;
         };
+        kv.persisted(number).await?;
         edit.expects = edit.expects.and(Some(version));
     }
     Ok(())

@@ -73,9 +73,12 @@ pub struct Service {
     pub address: String,
     /// The port, or 0 for none.
     pub port: i64,
-    /// Additional addresses by name, such as `wan`. The map also holds the socket path and the
-    /// locality, which [`Service::named_addresses`] leaves out.
+    /// Additional addresses by name, such as `wan`.
     pub tagged_addresses: BTreeMap<String, ServiceAddress>,
+    /// The path of the Unix socket that the service listens on, or an empty string.
+    pub socket_path: String,
+    /// Where the instance runs.
+    pub locality: Locality,
     /// Its share of the load, for DNS.
     pub weights: Weights,
     /// Whether other members may change its tags.
@@ -94,6 +97,22 @@ impl Service {
     /// Whether this is an agent's own HTTP API, rather than a service that was registered with it.
     pub fn is_agent_api(&self) -> bool {
         self.id == Self::AGENT_API && self.meta.contains_key(Self::SCHEME_KEY)
+    }
+}
+
+/// Where an instance runs, in the terms of its cloud provider. Either value may be empty.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Locality {
+    /// The region, such as `eu-west-1`.
+    pub region: String,
+    /// The zone within the region, such as `eu-west-1a`.
+    pub zone: String,
+}
+
+impl Locality {
+    /// Whether it has neither a region nor a zone.
+    pub const fn is_empty(&self) -> bool {
+        self.region.is_empty() && self.zone.is_empty()
     }
 }
 
@@ -154,6 +173,7 @@ pub struct NodeRecord {
 
 /// The contents of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "most records are services")]
 pub enum Record {
     /// A node.
     Node(NodeRecord),
@@ -222,25 +242,35 @@ wire! {
     struct Weights[2] { passing, warning }
     struct Check { id, name, notes, kind, health, output }
     struct Service {
-        id, name, kind, tags: Unbounded, meta, address, port, tagged_addresses, weights, enable_tag_override, checks: Elsewhere
+        id, name, kind, tags: Unbounded, meta, address, port, tagged_addresses, weights, enable_tag_override, checks: Elsewhere,
+        socket_path: Elsewhere, locality: Elsewhere
     }
     struct NodeRecord { address, meta, checks: Elsewhere }
     enum Part { 1 Service(service), 2 Node(node), 3 Check(check), 4 Output(text), 5 Placement(entries) }
 }
 
-/// A list whose elements are encoded as separate parts instead of inline.
+/// A field that is encoded in separate parts instead of inline.
 struct Elsewhere;
 
-impl<T> Form<Vec<T>> for Elsewhere {
-    fn values(_list: &Vec<T>) -> usize {
+impl<T: Default> Form<T> for Elsewhere {
+    fn values(_value: &T) -> usize {
         0
     }
 
-    fn write(_list: &Vec<T>, _w: &mut Writer<'_>) {}
+    fn write(_value: &T, _w: &mut Writer<'_>) {}
 
-    fn read(_r: &mut Reader<'_>, _field: &'static str) -> Result<Vec<T>, DecodeError> {
-        Ok(Vec::new())
+    fn read(_r: &mut Reader<'_>, _field: &'static str) -> Result<T, DecodeError> {
+        Ok(T::default())
     }
+}
+
+/// The fields that [`Part::Placement`] holds, by their names in it. Each is stored as an address.
+fn placement_fields(service: &mut Service) -> [(&'static str, &mut String); 3] {
+    [
+        ("\0socket_path", &mut service.socket_path),
+        ("\0region", &mut service.locality.region),
+        ("\0zone", &mut service.locality.zone),
+    ]
 }
 
 /// An empty part of kind 32, which precedes a copy of an external node or service. Releases up to
@@ -264,7 +294,12 @@ impl Record {
         let (first, checks) = match self {
             Self::Service(service) => {
                 let mut first = service.clone();
-                placement = first.take_placement();
+                for (name, value) in placement_fields(&mut first) {
+                    let address = std::mem::take(value);
+                    if !address.is_empty() {
+                        placement.insert(name.to_owned(), ServiceAddress { address, port: 0 });
+                    }
+                }
                 (Part::Service(first), &service.checks[..])
             }
             Self::Node(node) => (Part::Node(node.clone()), &node.checks[..]),
@@ -288,8 +323,10 @@ impl Record {
                 (Part::Node(node), None) => record = Some(Self::Node(node)),
                 (Part::Output(text), None) => record = Some(Self::Output(text)),
                 (Part::Check(check), Some(Self::Service(service))) => service.checks.push(check),
-                (Part::Placement(entries), Some(Self::Service(service))) => {
-                    service.tagged_addresses.extend(entries);
+                (Part::Placement(mut entries), Some(Self::Service(service))) => {
+                    for (name, value) in placement_fields(service) {
+                        *value = entries.remove(name).unwrap_or_default().address;
+                    }
                 }
                 (Part::Check(check), Some(Self::Node(node))) => node.checks.push(check),
                 _ => {
@@ -344,19 +381,15 @@ mod tests {
     }
 
     #[test]
-    fn the_placement_is_a_part_that_earlier_releases_skip() {
+    fn the_placement_is_a_separate_part() {
         let plain = Service {
             id: "db".to_owned(),
             name: "db".to_owned(),
             ..Service::default()
         };
         let mut placed = plain.clone();
-        placed.set_socket_path("/s");
-        placed.set_locality(crate::services::Locality {
-            region: "eu",
-            zone: "",
-        });
-        assert_eq!(placed.named_addresses().count(), 0);
+        placed.socket_path = "/s".to_owned();
+        placed.locality.region = "eu".to_owned();
         let part = b"\x92\x05\x82\xa7\0region\x92\xa2eu\0\xac\0socket_path\x92\xa2/s\0";
         let bytes = Bytes::from([&Record::Service(plain).encode()[..], part].concat());
         assert_eq!(Record::Service(placed.clone()).encode(), bytes);

@@ -161,9 +161,7 @@ impl<M: Member> RaftGroup<M> {
             return Ok(VoteResponse::new(own_vote, self.log.last(), false));
         }
         let candidate = request.vote.leader_id.node_id;
-        // A successor that runs an earlier release does not mention the transfer.
-        let is_successor = self.successor() == Some(candidate);
-        if is_successor || !self.with_metrics(|metrics| self.is_leased(metrics)) {
+        if !self.with_metrics(|metrics| self.is_leased(metrics)) {
             request.leadership_transfer_from = Some(own_vote);
         }
         let response = self.raft.vote(request).await.map_err(stopped)?;

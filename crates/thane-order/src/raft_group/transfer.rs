@@ -2,7 +2,7 @@
 //!
 //! The leader asks its successor to campaign. The successor's requests name the transfer, so voters
 //! grant them although the leader's lease is still running. Openraft's own trigger is not used: it
-//! sends requests that earlier releases reject, and leaves a leader that accepts no writes if the
+//! sends requests that 0.1.4 rejects, and leaves a leader that accepts no writes if the
 //! transfer fails.
 
 use std::sync::Arc;

@@ -52,18 +52,13 @@ const FIELDS: &[Field<Draft>] = &[
             draft.service.tagged_addresses.extend(addresses);
         },
     )),
-    field("socket_path", "SocketPath", |draft, tree, from| {
-        let mut path = String::new();
-        from.id(tree, &mut path);
-        draft.service.set_socket_path(&path);
-    }),
+    field(
+        "socket_path",
+        "SocketPath",
+        stores!(id => service.socket_path),
+    ),
     field("locality", "Locality", |draft, tree, from| {
-        let mut locality = Default::default();
-        from.fields(&[LOCALITY], tree, &mut locality);
-        draft.service.set_locality(Locality {
-            region: &locality.0,
-            zone: &locality.1,
-        });
+        from.fields(&[LOCALITY], tree, &mut draft.service.locality);
     }),
     field("weights", "Weights", |draft, tree, from| {
         from.fields(&[WEIGHTS], tree, &mut draft.service.weights);
@@ -118,11 +113,9 @@ const WEIGHTS: &[Field<Weights>] = &[
     field("warning", "Warning", stores!(whole => warning)),
 ];
 
-const LOCALITY: &[Field<(String, String)>] = &[
-    field("region", "Region", |(region, _), tree, from| {
-        from.id(tree, region);
-    }),
-    field("zone", "Zone", |(_, zone), tree, from| from.id(tree, zone)),
+const LOCALITY: &[Field<Locality>] = &[
+    field("region", "Region", stores!(id => region)),
+    field("zone", "Zone", stores!(id => zone)),
 ];
 
 /// Whether a value is the zero value of its type in Go, or a map of such values.
@@ -169,7 +162,7 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceDefinition>
     complete(from, tree.at, &mut service);
     // In a request, Consul accepts a socket path together with an address or port.
     let has_address = service.port != 0 || !service.address.is_empty();
-    if from.source != Source::Request && has_address && !service.socket_path().is_empty() {
+    if from.source != Source::Request && has_address && !service.socket_path.is_empty() {
         from.fault(
             tree.at,
             "the service has both a socket_path and an address or port: remove one of them",

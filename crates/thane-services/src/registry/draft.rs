@@ -427,8 +427,9 @@ pub(super) fn write(id: &RecordId, entry: Option<&Entry>) -> Result<Write, Regis
 
 pub(super) fn validate_addresses(service: &Service) -> Result<(), RegistryError> {
     let tagged = service
-        .named_addresses()
-        .try_for_each(|(_, tagged)| validate_tagged_address(&tagged.address));
+        .tagged_addresses
+        .values()
+        .try_for_each(|tagged| validate_tagged_address(&tagged.address));
     let result = tagged.and_then(|()| validate_address(&service.address));
     result.map_err(|invalid| RegistryError::Invalid(format!("service {:?}: {invalid}", service.id)))
 }

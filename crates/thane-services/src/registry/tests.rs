@@ -1173,7 +1173,7 @@ async fn options_and_placement_survive_a_restart() {
     );
     let service = entry.service().unwrap();
     assert_eq!(
-        (service.socket_path(), service.locality().unwrap().region),
+        (&*service.socket_path, &*service.locality.region),
         ("/s", "eu")
     );
     assert_eq!(service.checks[0].kind, "h2ping");

@@ -9,55 +9,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-use thane_wire::Error;
-use thane_wire::wire::{self, wire};
-
-use super::Calls;
 use crate::context::LifeState;
 use crate::layer::LayerContext;
-use crate::layers::command::Command;
 use crate::membership::capabilities::Capabilities;
 use crate::util::formulas::backoff;
 use crate::util::time::Time;
 
 /// Minimum time between two attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
-
-/// A command that rejoins one of the listed members. Each attempt picks a different member.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reconnect {
-    /// The names of the members.
-    pub members: Vec<String>,
-}
-
-#[derive(Debug)]
-pub(super) enum InternalCommand {
-    Reconnect(Reconnect),
-}
-
-wire! {
-    struct Reconnect { members }
-    enum InternalCommand { 2 Reconnect(reconnect) }
-}
-
-impl Reconnect {
-    /// Encodes the command for [`crate::Node::command_layer`].
-    pub fn encode(&self) -> Bytes {
-        wire::encode(&InternalCommand::Reconnect(self.clone())).into()
-    }
-}
-
-impl Command for InternalCommand {
-    type Layer = Calls;
-    type Answer = ();
-
-    fn execute(self, calls: &mut Calls, cx: &mut LayerContext<'_>) -> Result<(), Error> {
-        let Self::Reconnect(reconnect) = self;
-        calls.reconnects.start(cx, &reconnect);
-        Ok(())
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
@@ -82,7 +41,7 @@ impl Attempts {
         self.rejections.retain(|name, _| keep(name));
     }
 
-    fn start(&mut self, cx: &mut LayerContext<'_>, Reconnect { members }: &Reconnect) {
+    pub(super) fn start(&mut self, cx: &mut LayerContext<'_>, members: &[String]) {
         let cx = &mut *cx.cx;
         if cx.now < self.next || cx.life != LifeState::Alive {
             return;

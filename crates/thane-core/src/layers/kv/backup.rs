@@ -15,6 +15,8 @@ use thane_wire::{CollectExt, DecodeError, Error};
 
 pub(super) use self::corrections::CORRECTION_DAY;
 pub use self::corrections::CounterTotal;
+use super::View;
+use super::command::KvAnswer;
 use super::contents::Contents;
 use super::counters::Reset;
 use super::entry::{Value, version_of};
@@ -25,65 +27,11 @@ use super::overflow::Overflow;
 use super::replica::Replica;
 use super::shared::{DIRECTORY_PREFIX, Scope};
 use super::write::{Dot, Kind, Payload, Write};
-use super::{Kv, View};
 use crate::layer::LayerContext;
-use crate::layers::command::Command;
 use crate::migrate::v0_1_1::Branches;
 use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 
-/// A command for [`crate::Node::command_layer`]. A restore consists of `Begin`, any number of
-/// `Merge`, and `Finish`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BackupCommand {
-    /// Returns the history of the keys with this prefix. Read the keys afterward, so that none that
-    /// it covers is missing. The history of the shared store omits the directory of cells.
-    Save {
-        /// The wall-clock time, in milliseconds since 1970.
-        now: u64,
-        /// The prefix.
-        prefix: String,
-    },
-    /// Starts a restore.
-    Begin {
-        /// A result of `Save`.
-        history: Bytes,
-    },
-    /// Merges some of the saved keys.
-    Merge {
-        /// The wall-clock time, in milliseconds since 1970.
-        now: u64,
-        /// The keys.
-        keys: Vec<SavedKey>,
-    },
-    /// Merges the version vector. Every saved key must have been merged.
-    Finish,
-    /// Prepares the deletion of a huge counter, by reducing its parts without changing its value.
-    Absorb {
-        /// The counter's key.
-        key: String,
-        /// The version that the counter must have. Otherwise, nothing changes.
-        expects: Option<u64>,
-    },
-    /// Sets the values of counters. If members do this concurrently, only one of them has an effect.
-    Correct {
-        /// The wall-clock time, in milliseconds since 1970.
-        now: u64,
-        /// The counters. Their keys must not have another type.
-        counters: Vec<CounterTotal>,
-    },
-}
-
-/// The result of a [`BackupCommand`].
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct BackupAnswer {
-    /// The result of `Save`, or the encoded version of the counter after `Absorb`.
-    pub history: Bytes,
-    /// The command is durable once [`OnDisk::number`](super::command::OnDisk::number) has reached
-    /// this number.
-    pub number: u64,
-}
-
-/// Maximum number of parts that one [`BackupCommand::Absorb`] removes.
+/// Maximum number of parts that one [`KvCommand::Absorb`](super::command::KvCommand::Absorb) removes.
 pub const ABSORBED_MAX: usize = 1024;
 
 /// A key in a backup.
@@ -133,9 +81,6 @@ impl DotRange {
 }
 
 wire! {
-    enum BackupCommand { 96 Save { now, prefix }, 97 Begin { history }, 98 Merge { now, keys: Unbounded }, 99 Finish, 100 Absorb { key, expects },
-        101 Correct { now, counters: Unbounded } }
-    struct BackupAnswer { history, number }
     struct SavedKey[3] { key, value, writes }
     struct SavedWrites { writes: Unbounded }
     struct SavedWrite[4] { write, lineage, expires, has_value }
@@ -158,7 +103,7 @@ pub fn version(writes: &Bytes) -> Option<u64> {
     Some(version_of(writes.iter().map(|saved| saved.write.dot)))
 }
 
-/// Checks a result of [`BackupCommand::Save`].
+/// Checks a result of [`KvCommand::SaveHistory`](super::command::KvCommand::SaveHistory).
 ///
 /// # Errors
 /// If it is malformed.
@@ -236,50 +181,42 @@ fn damaged(error: DecodeError) -> Error {
     Error::invalid(format!("the backup's history is damaged: {error}"))
 }
 
-impl Command for BackupCommand {
-    type Layer = Kv;
-    type Answer = BackupAnswer;
-
-    fn execute(self, kv: &mut Kv, cx: &mut LayerContext<'_>) -> Result<BackupAnswer, Error> {
-        kv.with(cx, |replica, cx, contents| {
-            let mut history = Bytes::new();
-            match self {
-                Self::Save { now, prefix } => {
-                    // The clock may have been set since the last write, and expiry times are saved
-                    // on that clock.
-                    replica.set_clock(cx.now(), now);
-                    let history = wire::encode(&replica.history(contents, &prefix)).into();
-                    return Ok(BackupAnswer { history, number: 0 });
-                }
-                Self::Begin { history } => replica.begin_restore(cx, contents, &history)?,
-                Self::Merge { now, keys } => {
-                    replica.set_clock(cx.now(), now);
-                    keys.iter()
-                        .try_for_each(|key| replica.merge_saved(cx, contents, key))?;
-                }
-                Self::Finish => replica.finish_restore(cx),
-                Self::Correct { now, counters } => {
-                    replica.set_clock(cx.now(), now);
-                    replica.correct(cx, contents, &counters)?;
-                }
-                Self::Absorb { key, expects } => {
-                    if expects.is_none_or(|it| it == contents.find(&key).map_or(0, Key::version)) {
-                        replica.absorb_parts(cx, contents, &key);
-                        history = wire::encode(&contents.find(&key).map_or(0, Key::version)).into();
-                    }
-                }
-            }
-            let has_changed = replica.persistence.journal.backlog() > 0;
-            let number = replica
-                .persistence
-                .journal
-                .commit_and_report(cx, has_changed);
-            Ok(BackupAnswer { history, number })
-        })
-    }
-}
-
 impl Replica {
+    pub(super) fn save_history(&self, contents: &Contents, prefix: &str) -> KvAnswer {
+        KvAnswer::History(wire::encode(&self.history(contents, prefix)).into())
+    }
+
+    pub(super) fn absorb(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        key: &str,
+        expects: Option<u64>,
+    ) -> KvAnswer {
+        let version = |contents: &Contents| contents.find(key).map_or(0, Key::version);
+        if expects.is_some_and(|expected| expected != version(contents)) {
+            return KvAnswer::Differs { edit: 0 };
+        }
+        self.absorb_parts(cx, contents, key);
+        KvAnswer::Absorbed {
+            number: self.commit_backlog(cx),
+            version: version(contents),
+        }
+    }
+
+    /// Returns the result of a step of a restore.
+    pub(super) fn restored(&mut self, cx: &mut LayerContext<'_>) -> KvAnswer {
+        KvAnswer::Written {
+            number: self.commit_backlog(cx),
+            sums: Vec::new(),
+        }
+    }
+
+    fn commit_backlog(&mut self, cx: &mut LayerContext<'_>) -> u64 {
+        let journal = &mut self.persistence.journal;
+        journal.commit_and_report(cx, journal.backlog() > 0)
+    }
+
     fn history(&self, contents: &Contents, prefix: &str) -> History {
         let mut seen = self.seen.all();
         let mut resets = Vec::new();
@@ -312,7 +249,7 @@ impl Replica {
         }
     }
 
-    fn begin_restore(
+    pub(super) fn begin_restore(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
@@ -336,7 +273,7 @@ impl Replica {
         resets.try_for_each(|saved| self.merge_saved(cx, contents, saved))
     }
 
-    fn merge_saved(
+    pub(super) fn merge_saved(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
@@ -393,7 +330,7 @@ impl Replica {
         Ok(())
     }
 
-    fn finish_restore(&mut self, cx: &mut LayerContext<'_>) {
+    pub(super) fn finish_restore(&mut self, cx: &mut LayerContext<'_>) {
         let Restoring {
             seen,
             branches,

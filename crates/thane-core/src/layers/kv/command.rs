@@ -8,6 +8,7 @@ use bytes::Bytes;
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form, Reader, Unbounded, Wire, Writer, wire};
 
+use super::backup::{CounterTotal, SavedKey};
 pub use crate::layers::replication::OnDisk;
 
 /// A command from the application to the store.
@@ -35,6 +36,42 @@ pub enum KvCommand {
     },
     /// Request the [`Status`].
     Status,
+    /// Request the history of the keys with this prefix. Read the keys afterward, so that none that
+    /// it covers is missing. The history of the shared store omits the directory of cells.
+    SaveHistory {
+        /// The wall-clock time, in milliseconds since 1970.
+        now: u64,
+        /// The prefix.
+        prefix: String,
+    },
+    /// Start to restore a backup. Any number of `Merge` follow, and then `FinishMerge`.
+    BeginMerge {
+        /// A result of `SaveHistory`.
+        history: Bytes,
+    },
+    /// Merge some of the saved keys.
+    Merge {
+        /// The wall-clock time, in milliseconds since 1970.
+        now: u64,
+        /// The keys.
+        keys: Vec<SavedKey>,
+    },
+    /// Merge the version vector. Every saved key must have been merged.
+    FinishMerge,
+    /// Prepare the deletion of a huge counter, by reducing its parts without changing its value.
+    Absorb {
+        /// The counter's key.
+        key: String,
+        /// The version that the counter must have. Otherwise, nothing changes.
+        expects: Option<u64>,
+    },
+    /// Set the values of counters. If members do this concurrently, only one of them has an effect.
+    Correct {
+        /// The wall-clock time, in milliseconds since 1970.
+        now: u64,
+        /// The counters. Their keys must not have another type.
+        counters: Vec<CounterTotal>,
+    },
 }
 
 /// An edit of one key.
@@ -76,7 +113,7 @@ pub enum Action {
 pub enum KvAnswer {
     /// The command succeeded.
     Done,
-    /// Result of [`KvCommand::Write`]: the edits were applied.
+    /// Result of [`KvCommand::Write`] and of the steps of a restore: the changes were applied.
     Written {
         /// The write is durable once [`OnDisk::number`] has reached this number. 0 if there is no
         /// disk.
@@ -92,6 +129,15 @@ pub enum KvAnswer {
     },
     /// Result of [`KvCommand::Status`].
     Status(Status),
+    /// Result of [`KvCommand::SaveHistory`].
+    History(Bytes),
+    /// Result of [`KvCommand::Absorb`].
+    Absorbed {
+        /// Like the number in [`KvAnswer::Written`].
+        number: u64,
+        /// The new version of the counter.
+        version: u64,
+    },
 }
 
 /// The state of one replica.
@@ -126,7 +172,13 @@ wire! {
         2 Restore { rows: Unbounded },
         3 Keep,
         4 Write { now, edits: Unbounded },
-        5 Status
+        5 Status,
+        96 SaveHistory { now, prefix },
+        97 BeginMerge { history },
+        98 Merge { now, keys: Unbounded },
+        99 FinishMerge,
+        100 Absorb { key, expects },
+        101 Correct { now, counters: Unbounded }
     }
     struct Edit { key, action, expects, lasts: Lease }
     enum Action {
@@ -138,7 +190,8 @@ wire! {
         6 PutField(name, value),
         7 RemoveField(name)
     }
-    enum KvAnswer { 1 Done, 2 Written { number, sums: Unbounded }, 3 Differs { edit }, 4 Status(status) }
+    enum KvAnswer { 1 Done, 2 Written { number, sums: Unbounded }, 3 Differs { edit }, 4 Status(status),
+        5 History(history), 6 Absorbed { number, version } }
     struct Status {
         keys, bytes, conflicts, writers, watches, spreading, is_complete, to_come, differs, is_kept
     }

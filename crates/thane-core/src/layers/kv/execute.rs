@@ -71,6 +71,33 @@ impl Replica {
                 self.edit(cx, contents, edits)?
             }
             KvCommand::Status => KvAnswer::Status(self.status(cx, contents)),
+            KvCommand::SaveHistory { now, prefix } => {
+                // The clock may have been set since the last write, and expiry times are saved on
+                // that clock.
+                self.set_clock(cx.now(), now);
+                self.save_history(contents, &prefix)
+            }
+            KvCommand::BeginMerge { history } => {
+                self.begin_restore(cx, contents, &history)?;
+                self.restored(cx)
+            }
+            KvCommand::Merge { now, keys } => {
+                self.set_clock(cx.now(), now);
+                for key in &keys {
+                    self.merge_saved(cx, contents, key)?;
+                }
+                self.restored(cx)
+            }
+            KvCommand::FinishMerge => {
+                self.finish_restore(cx);
+                self.restored(cx)
+            }
+            KvCommand::Absorb { key, expects } => self.absorb(cx, contents, &key, expects),
+            KvCommand::Correct { now, counters } => {
+                self.set_clock(cx.now(), now);
+                self.correct(cx, contents, &counters)?;
+                self.restored(cx)
+            }
         })
     }
 

@@ -47,8 +47,8 @@ pub(crate) struct Change {
     pub(crate) write: Option<Write>,
     /// The writes that it replaces or deletes.
     pub(crate) replaces: Vec<Dot>,
-    /// A short [fingerprint](super::identity) of each replaced write, or 0. Earlier releases leave
-    /// this empty. The dot alone is ambiguous if its writer was rolled back and reused it.
+    /// A short [fingerprint](super::identity) of each replaced write, or 0. The list may be
+    /// empty. The dot alone is ambiguous if its writer was rolled back and reused it.
     pub(crate) fingerprints: Vec<u32>,
 }
 
@@ -145,8 +145,7 @@ pub(crate) enum Part {
         left: Vec<u64>,
     },
     // ---- in sessions, for large tables ----
-    /// The sender understands the following parts. Earlier releases skip them, and would miss
-    /// differences.
+    /// Every message of a session has this part, because 0.1.4 sends the following ones only in return.
     Slices,
     /// Hashes of the gapless entries of the version vector.
     EntryHashes(Vec<RangeHash>),
@@ -171,7 +170,7 @@ pub(crate) enum Part {
     },
 }
 
-// Earlier releases also send the parts 22 and 24, so those numbers must not be reused.
+// The numbers 22 and 24 are retired, and must not be reused.
 wire! {
     struct Digests { contents, seen }
     struct ChangeId { dot, deletes }
@@ -299,7 +298,7 @@ impl MessagePart for Part {
             let writes = previous.writes_mut().iter_mut();
             match part {
                 Self::Stamps(stamps) => {
-                    // A pending stamp would make an earlier release date the write.
+                    // Only the stamps of stored writes count. A pending one names no branch.
                     for (write, stamp) in writes
                         .zip(stamps)
                         .filter(|(_, (stamp, _))| stamp.branch != 0)
@@ -345,8 +344,8 @@ impl Change {
     }
 }
 
-/// A change is the last field of its part. Earlier releases read pairs there, and ignore the
-/// unpaired trailing field that holds the fingerprints.
+/// A change is the last field of its part. It ends in pairs, and an unpaired trailing field holds
+/// the fingerprints.
 impl Wire for Change {
     fn values(&self) -> usize {
         2 + 2 * self.replaces.len() + usize::from(!self.fingerprints.is_empty())

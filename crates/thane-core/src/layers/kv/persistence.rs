@@ -2,8 +2,7 @@
 //! each range in its overflow.
 //!
 //! A store with a long history switches to [`BLOCKS_VERSION`], in which gapless entries and packed
-//! counters have a row for each block instead. An earlier release would skip those rows, and report
-//! their writes as deleted.
+//! counters have a row for each block instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,8 +42,9 @@ const DEFERRAL: Duration = Duration::from_secs(10);
 const DEFERRED_MAX: usize = BACKLOG_MAX / 4;
 /// The format version that has blocks.
 const BLOCKS_VERSION: u32 = 2;
-/// Maximum number of writers, or parts of one counter, before the format changes.
-const FIRST_FORMAT_ROWS_MAX: usize = 1 << 15;
+/// Maximum number of writers, or parts of one counter, with a row each. Blocks take less space and load
+/// faster, but every write then rewrites a whole block.
+const SINGLE_ROWS_MAX: usize = 1 << 15;
 const NOTICES: Notices = Notices {
     what: "the store",
     failed: "kv_disk",
@@ -254,7 +254,7 @@ fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
 
 /// Writes the value of a write's row. A lease is followed by its expiry time on this member's
 /// clock, because the writer's clock may differ. The stamp, the period, and the base or the lineage
-/// come last. Earlier releases ignore the fields that they do not know.
+/// come last, because stored rows may lack them.
 fn write_row(contents: &Contents, legacy: &Legacy, key: &str, write: &Write, w: &mut Writer<'_>) {
     write.write(w);
     let ends = (write.until > 0)
@@ -400,7 +400,7 @@ impl Source<'_> {
 impl Replica {
     /// Whether a writer's entry is persisted outside the blocks.
     pub(super) fn has_own_row(&self, writer: u64) -> bool {
-        self.seen.writers() <= FIRST_FORMAT_ROWS_MAX || self.seen.with_gaps().contains_key(&writer)
+        self.seen.writers() <= SINGLE_ROWS_MAX || self.seen.with_gaps().contains_key(&writer)
     }
 
     fn switch_to_blocks_if_due(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
@@ -411,8 +411,7 @@ impl Replica {
             .changed_blocks
             .iter()
             .filter_map(|(key, _)| contents.find(key));
-        if self.seen.writers() <= FIRST_FORMAT_ROWS_MAX
-            && changed.all(|key| key.len() <= FIRST_FORMAT_ROWS_MAX)
+        if self.seen.writers() <= SINGLE_ROWS_MAX && changed.all(|key| key.len() <= SINGLE_ROWS_MAX)
         {
             return;
         }
@@ -426,8 +425,8 @@ impl Replica {
         let store = self.scope.parameters().name;
         cx.notice(Level::Info, "kv_packed", || {
             format!(
-                "{store} has more than {FIRST_FORMAT_ROWS_MAX} writers, so it now uses a compact \
-                 format on disk, which Thane 0.1.1 cannot open"
+                "{store} has more than {SINGLE_ROWS_MAX} writers, so it now uses a compact \
+                 format on disk"
             )
         });
     }

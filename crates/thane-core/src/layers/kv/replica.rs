@@ -152,8 +152,8 @@ impl Replica {
     /// writer's clock, so that clock does not need to be correct.
     pub(super) fn lease_duration(&self, now: Time, write: &Write) -> Duration {
         let whole = write.until.saturating_sub(write.time / 1000);
-        // Earlier releases derive the expiry from the wall clock, but the timestamp from the
-        // logical clock.
+        // In the stored leases of earlier releases, the expiry comes from the wall clock, but the
+        // timestamp from the logical clock.
         Duration::from_millis(if whole > 0 {
             whole
         } else {
@@ -362,7 +362,7 @@ impl Replica {
     fn expired_while_down(&mut self, key: &str, dot: Dot) {
         self.persistence.mark_obsolete(key, dot);
         self.legacy.awaited.insert(dot);
-        // Members that run earlier releases forget the first ranges of an entry with too many gaps.
+        // More gaps would push the first ranges into the overflow, which the digest does not cover.
         if self
             .seen
             .of(dot.writer)

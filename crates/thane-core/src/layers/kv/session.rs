@@ -30,8 +30,8 @@ use super::messages::{ChangeId, Message, Part, WriteRef};
 use super::replica::{PlantedBug, Replica};
 use super::slices::{FetchedEntries, Slice, Writers};
 use super::steps::{
-    DOTS_MAX, STEPS_MAX, Slicing, Step, copy, copy_in_bulk, descend, find, offer_successors, refs,
-    send_key_steps, write_steps,
+    DOTS_MAX, STEPS_MAX, Step, copy, copy_in_bulk, descend, find, is_sliced, offer_successors,
+    refs, send_key_steps, write_steps,
 };
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
@@ -87,7 +87,6 @@ pub(super) struct Session {
     /// The rest of that vector, if it is large. The contents are compared only after all of it has
     /// arrived.
     fetched: FetchedEntries,
-    slicing: Slicing,
     slice_rounds: u32,
     /// Writes that the peer has deleted. They stay until the other writes of their keys have
     /// arrived.
@@ -354,7 +353,6 @@ impl Replica {
         let to_come = session.to_come;
         let overflow = session.overflow;
         let earlier_steps = session.pending.len();
-        session.slicing = Slicing::of(&parts);
         for part in parts.into_iter().map(Part::unpacked) {
             match part {
                 Part::VersionVector(seen) if self.has_bug(PlantedBug::VectorFirst) => {
@@ -424,11 +422,9 @@ impl Replica {
                         session.covers.take_if(|_| most == SENT_KEYS_MAX);
                     }
                     let keys = contents.within(from..=until).take(most);
-                    session
-                        .pending
-                        .extend(keys.flat_map(|key| send_key_steps(key, session.slicing)));
+                    session.pending.extend(keys.flat_map(send_key_steps));
                 }
-                other => self.plan_steps(contents, &other, session.slicing, &mut session.pending),
+                other => self.plan_steps(contents, &other, &mut session.pending),
             }
         }
         // Repeat the request for the writes that did not fit in the reply.
@@ -552,10 +548,7 @@ impl Replica {
         let mut steps = VecDeque::new();
         let mut offers_bulk = false;
         let mut has_copied = false;
-        let slicing = Slicing::of(&parts);
-        if slicing == Slicing::Supported {
-            message.push(&Part::Slices);
-        }
+        message.push(&Part::Slices);
         let mut slices_vector = false;
         for part in parts.into_iter().map(Part::unpacked) {
             match part {
@@ -589,7 +582,7 @@ impl Replica {
                 // The version vector is read before the contents, so that the contents sent later
                 // are at least as new as the vector.
                 Part::VersionVectorHashes(sums) => {
-                    slices_vector = self.report_vector(&sums, slicing, &mut message);
+                    slices_vector = self.report_vector(&sums, &mut message);
                 }
                 Part::WantEntries { writers, has_some } => {
                     self.seen.report_entries(writers, has_some, &mut message);
@@ -612,7 +605,7 @@ impl Replica {
                     descend(contents, span, &sums, &mut steps);
                 }
                 Part::Copy { from, until } => {
-                    copy(contents, from, until, slicing, &mut message, &mut steps);
+                    copy(contents, from, until, &mut message, &mut steps);
                 }
                 Part::Writes { key, writes, left } => {
                     for (write, left) in with_remaining_time(writes, left) {
@@ -626,11 +619,11 @@ impl Replica {
                         self.accept_deletion(contents, write);
                     }
                 }
-                other => self.plan_steps(contents, &other, slicing, &mut steps),
+                other => self.plan_steps(contents, &other, &mut steps),
             }
         }
         offer_successors(contents, &mut steps);
-        write_steps(contents, &mut steps, &mut message, slicing, |_| ());
+        write_steps(contents, &mut steps, &mut message, |_| ());
         // List the writes that did not fit, so that the peer can request them. Deletions are never
         // left out, because the peer would end the session without them.
         let [mut wanted, mut offered, mut dead]: [Vec<WriteRef>; 3] = Default::default();
@@ -661,11 +654,10 @@ impl Replica {
 
     /// Adds the entries of the version vector that differ from the peer's, and the first page of
     /// each overflow. Returns true if the peer has to fetch the gapless entries in slices.
-    fn report_vector(&self, theirs: &[u64], slicing: Slicing, message: &mut Message) -> bool {
-        let is_sliced = slicing == Slicing::Supported
-            && self.seen.gapless().len() > UNSLICED_ENTRIES_MAX
-            && self.seen.short_sums() != theirs;
-        let entries = match is_sliced
+    fn report_vector(&self, theirs: &[u64], message: &mut Message) -> bool {
+        let needs_slices =
+            self.seen.gapless().len() > UNSLICED_ENTRIES_MAX && self.seen.short_sums() != theirs;
+        let entries = match needs_slices
             .then(|| self.seen.entry_hashes(Writers::ALL))
             .flatten()
         {
@@ -683,19 +675,13 @@ impl Replica {
                 message.push(&self.seen.overflow_page(first));
             }
         }
-        is_sliced
+        needs_slices
     }
 
     // ---- both sides ----
 
     /// Derives the next steps from the writes that the peer has or wants.
-    fn plan_steps(
-        &mut self,
-        contents: &Contents,
-        part: &Part,
-        slicing: Slicing,
-        steps: &mut VecDeque<Step>,
-    ) {
+    fn plan_steps(&mut self, contents: &Contents, part: &Part, steps: &mut VecDeque<Step>) {
         match part {
             Part::Dots { span, refs: theirs } => {
                 let count = contents
@@ -704,11 +690,8 @@ impl Replica {
                     .count();
                 let lacks_most = count > SENT_KEYS_MAX && theirs.len() <= LISTED_MAX;
                 let is_long = refs(contents, *span).take(DOTS_MAX + 1).count() > DOTS_MAX;
-                let is_sliced = is_long
-                    && contents
-                        .within(span.hashes())
-                        .any(|key| slicing.applies_to(key));
-                if (lacks_most || is_long) && !span.is_smallest() || is_sliced {
+                let has_sliced_key = is_long && contents.within(span.hashes()).any(is_sliced);
+                if (lacks_most || is_long) && !span.is_smallest() || has_sliced_key {
                     return steps.push_back(Step::Descend(*span));
                 }
                 self.exchange_missing(refs(contents, *span), theirs, steps);
@@ -982,15 +965,9 @@ impl Session {
             });
         }
         let wanted = &mut self.wanted;
-        write_steps(
-            contents,
-            &mut self.pending,
-            message,
-            self.slicing,
-            |write| {
-                _ = wanted.insert(write);
-            },
-        );
+        write_steps(contents, &mut self.pending, message, |write| {
+            _ = wanted.insert(write);
+        });
     }
 
     fn next_message(&mut self, cx: &LayerContext<'_>, contents: &Contents) -> Vec<u8> {

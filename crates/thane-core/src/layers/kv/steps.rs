@@ -21,27 +21,9 @@ const WRITE_BYTES: usize = 192;
 /// Maximum number of steps that one reply may leave pending.
 pub(super) const STEPS_MAX: usize = 8192;
 
-/// Whether both sides of a session can compare [slices](super::slices).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Slicing {
-    #[default]
-    Unsupported,
-    Supported,
-}
-
-impl Slicing {
-    pub(super) fn of(parts: &[Part]) -> Self {
-        if parts.contains(&Part::Slices) {
-            Self::Supported
-        } else {
-            Self::Unsupported
-        }
-    }
-
-    /// Whether this key is compared and sent in slices.
-    pub(super) fn applies_to(self, key: Key<'_>) -> bool {
-        self == Self::Supported && key.subtotals().is_some()
-    }
+/// Whether this key is compared and sent in [slices](super::slices).
+pub(super) fn is_sliced(key: Key<'_>) -> bool {
+    key.subtotals().is_some()
 }
 
 /// A pending step of a session.
@@ -122,8 +104,8 @@ pub(super) fn refs(contents: &Contents, span: HashRange) -> impl Iterator<Item =
 }
 
 /// The steps that hand all writes of a key to a peer that has none.
-pub(super) fn send_key_steps(key: Key<'_>, slicing: Slicing) -> Vec<Step> {
-    if slicing.applies_to(key) {
+pub(super) fn send_key_steps(key: Key<'_>) -> Vec<Step> {
+    if is_sliced(key) {
         return vec![Step::SendSlice(Slice::whole(key))];
     }
     key_refs(key).map(Step::SendOrOffer).collect()
@@ -175,7 +157,6 @@ pub(super) fn write_steps(
     contents: &Contents,
     steps: &mut VecDeque<Step>,
     message: &mut Message,
-    slicing: Slicing,
     mut wants: impl FnMut(WriteRef),
 ) {
     let [mut wanted, mut offered, mut dead]: [Vec<WriteRef>; 3] = Default::default();
@@ -223,10 +204,7 @@ pub(super) fn write_steps(
             }
             Step::DescendSlice(slice) => describe_slice(contents, slice),
             Step::Descend(span)
-                if span.is_smallest()
-                    && contents
-                        .within(span.hashes())
-                        .any(|key| slicing.applies_to(key)) =>
+                if span.is_smallest() && contents.within(span.hashes()).any(is_sliced) =>
             {
                 describe_slice(
                     contents,
@@ -337,7 +315,6 @@ pub(super) fn copy(
     contents: &Contents,
     from: u64,
     until: u64,
-    slicing: Slicing,
     message: &mut Message,
     steps: &mut VecDeque<Step>,
 ) {
@@ -345,8 +322,8 @@ pub(super) fn copy(
         return;
     }
     for key in contents.within(from..=until) {
-        if slicing.applies_to(key) && steps.len() <= STEPS_MAX {
-            steps.extend(send_key_steps(key, slicing));
+        if is_sliced(key) && steps.len() <= STEPS_MAX {
+            steps.extend(send_key_steps(key));
             continue;
         }
         let hash = key.hash();

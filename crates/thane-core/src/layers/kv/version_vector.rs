@@ -64,8 +64,8 @@ pub(crate) struct VersionVector {
     pub(super) changed_blocks: BTreeSet<u64>,
     /// A hash of each part.
     sums: [u64; PARTS],
-    /// The lowest ranges of entries with too many gaps. They are not part of the hashes, because
-    /// earlier releases drop them.
+    /// The lowest ranges of entries with too many gaps. They are not part of the hashes, which
+    /// must match those of 0.1.4.
     pub(super) overflow: Overflow,
 }
 

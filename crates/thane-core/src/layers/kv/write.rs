@@ -217,8 +217,8 @@ pub(crate) struct Write {
     /// When the lease expires, in milliseconds since 1970; 0 if it never does.
     pub(crate) until: u64,
     pub(crate) payload: Payload,
-    /// This field and the next two are encoded separately, because earlier releases reject
-    /// additional fields.
+    /// This field and the next two are encoded separately, because 0.1.4 rejects additional
+    /// fields.
     pub(crate) lineage: Lineage,
     pub(crate) stamp: Stamp,
     pub(crate) period: Period,

@@ -33,6 +33,10 @@ pub enum ServicesCommand {
     },
     /// Request the [`Status`].
     Status,
+    /// Report that the [test of the service ports](super::Doubts) has found them open.
+    PortsOpen,
+    /// Report that it has not.
+    PortsClosed,
 }
 
 /// A record of this member.
@@ -81,7 +85,9 @@ wire! {
         2 Restore { rows: Unbounded },
         3 Keep,
         4 Write { records: Unbounded },
-        5 Status
+        5 Status,
+        16 PortsOpen,
+        17 PortsClosed
     }
     struct OwnRecord { id, record, private }
     enum ServicesAnswer { 1 Done, 2 Written { number }, 3 Status(status) }

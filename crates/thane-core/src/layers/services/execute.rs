@@ -11,6 +11,7 @@ use super::limits::{
 };
 use super::owner::Owner;
 use super::replica::Replica;
+use super::service_ports::PortTestResult;
 use crate::Error;
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
@@ -39,6 +40,8 @@ impl Command for ServicesCommand {
                     replica.write(cx, contents, records)
                 });
             }
+            Self::PortsOpen => layer.ports_tested(cx, PortTestResult::Open),
+            Self::PortsClosed => layer.ports_tested(cx, PortTestResult::Closed),
             Self::Status => {
                 return Ok(layer.with(cx, |replica, _, contents| {
                     let (owners, records) = contents.count();

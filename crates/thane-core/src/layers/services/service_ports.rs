@@ -4,13 +4,8 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use thane_wire::wire;
-
 use super::Services;
-use crate::Error;
 use crate::layer::LayerContext;
-use crate::layers::command::Command;
 use crate::util::time::Time;
 
 /// Maximum time that lookups stay unchanged while the first result is outstanding.
@@ -18,9 +13,8 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum time between two tests, in seconds. A larger side waits a second for each member.
 const INTERVAL_SECONDS_MIN: usize = 30;
 
-/// A command that reports the result of the test that [`Doubts`](super::Doubts) has requested.
+/// The result of the test that [`Doubts`](super::Doubts) has requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PortTestResult {
     /// The lost instances accept connections.
     Open,
@@ -28,29 +22,14 @@ pub enum PortTestResult {
     Closed,
 }
 
-wire! {
-    enum PortTestResult { 16 Open, 17 Closed }
-}
-
-impl PortTestResult {
-    /// Encodes the command for [`crate::Node::command_layer`].
-    pub fn encode(self) -> Bytes {
-        wire::encode(&self).into()
-    }
-}
-
-impl Command for PortTestResult {
-    type Layer = Services;
-    type Answer = ();
-
-    fn execute(self, services: &mut Services, cx: &mut LayerContext<'_>) -> Result<(), Error> {
-        services.with(cx, |replica, cx, contents| {
+impl Services {
+    pub(super) fn ports_tested(&mut self, cx: &mut LayerContext<'_>, result: PortTestResult) {
+        self.with(cx, |replica, cx, contents| {
             if let Some(tests) = &mut replica.outage.port_tests {
-                tests.result = Some(self);
+                tests.result = Some(result);
             }
             replica.review_outage(cx, contents);
         });
-        Ok(())
     }
 }
 

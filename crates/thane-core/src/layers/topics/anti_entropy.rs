@@ -446,10 +446,10 @@ impl Topics {
     ) -> Vec<Arc<MessageBatch>> {
         let (id, theirs) = &received.known[index];
         let lists = received.trailer.lists.as_ref();
-        let described = lists.and_then(|lists| lists.topics.get(index));
-        let (slice, stamps) = described.map_or((Slice::WHOLE, None), |(slice, stamps)| {
-            (*slice, Some(stamps))
-        });
+        let Some((slice, stamps)) = lists.and_then(|lists| lists.topics.get(index)) else {
+            return Vec::new();
+        };
+        let slice = *slice;
         for known in theirs {
             answer
                 .wanted
@@ -474,7 +474,7 @@ impl Topics {
         cx: &mut LayerContext<'_>,
         id: u64,
         theirs: &[KnownMessages],
-        (slice, stamps): (Slice, Option<&Stamps>),
+        (slice, stamps): (Slice, &Stamps),
         wanted: &mut Vec<MessageRange>,
     ) -> bool {
         let now = cx.now();

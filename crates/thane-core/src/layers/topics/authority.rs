@@ -402,7 +402,7 @@ impl Topics {
             origins,
             payloads,
         } = batch;
-        // A voter's log may contain such names from older releases. No other member could decode
+        // A stored log of an older release may contain such names. No other member could decode
         // the batch.
         if !origins.iter().all(|origin| origin.sender.has_valid_name()) {
             return Err(Error::invalid("a publisher's name is empty or too long"));

@@ -129,6 +129,13 @@ pub enum TopicCommand {
     },
     /// Asks to be [notified](on_disk) when the effects of all earlier commands are durable.
     Commit,
+    /// Prepares for the restore of another cluster's backup.
+    Rebuild {
+        /// When the backup was taken, in milliseconds since the Unix epoch.
+        backup_time: u64,
+        /// The topics that the restore will create if they are missing.
+        names: Vec<String>,
+    },
 }
 
 /// The prefix of a notification about the disk. A notification about new messages is the topic's
@@ -285,6 +292,9 @@ pub enum TopicAnswer {
     /// The result of [`TopicCommand::Commit`]: the [`OnDisk::number`] to wait for, which is 0
     /// without a disk.
     Committing(u64),
+    /// The result of [`TopicCommand::Rebuild`]: the topics that are already in use, and therefore do
+    /// not supersede those of absent members.
+    Unprotected(Vec<String>),
 }
 
 wire! {
@@ -306,7 +316,8 @@ wire! {
         15 Locate { topic, cursor },
         16 Doubters { topic: Last },
         17 Resume { topic, count, bytes, from },
-        18 Commit
+        18 Commit,
+        66 Rebuild { backup_time, names }
     }
     enum StartAt { 0 Now, 1 Oldest, 2 Fresh, 3 Cursor(cursor) }
     struct Cursor { log, position, time }
@@ -323,7 +334,8 @@ wire! {
         10 Located { cursor, moved },
         11 Doubters { members, are_all, awaits_more },
         12 Resumed { start, moved, next, items: Unbounded },
-        13 Committing(number)
+        13 Committing(number),
+        14 Unprotected(names)
     }
     struct Summary { name, by, settings, messages, bytes, waiting, differs }
     enum Moved { 0 OtherMember, 1 OtherTopic, 2 Restored }

@@ -68,6 +68,9 @@ impl Topics {
                 self.start_persistence(cx);
                 TopicAnswer::Done
             }
+            TopicCommand::Rebuild { backup_time, names } => {
+                TopicAnswer::Unprotected(self.begin_rebuild(cx, backup_time, names))
+            }
             TopicCommand::Commit => TopicAnswer::Committing(self.persistence.journal.commit(true)),
             TopicCommand::Key { seed, made, renews } => self.set_own_key(cx, seed, made, renews)?,
             TopicCommand::Publish { topic, .. } if self.order_of(&topic) == Some(Order::Total) => {

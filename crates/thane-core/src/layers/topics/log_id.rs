@@ -16,7 +16,7 @@ use crate::cluster_log::{
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
-/// Minimum time between two corrections, because an older agent may connect two clusters.
+/// Minimum time between two corrections, because a member without a log ID may connect two clusters.
 const CORRECTION_INTERVAL: Duration = Duration::from_secs(5);
 /// The setting of the card that lists the latest removals of voters, as `NAME@VERSION,...`.
 const REMOVED: &str = "removed";

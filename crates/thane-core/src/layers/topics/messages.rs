@@ -453,8 +453,7 @@ mod tests {
             },
             ..turn.clone()
         };
-        // The first code that stamped lists wrote these bytes. Older releases read an empty list of
-        // endorsements.
+        // The first code that stamped lists wrote these bytes.
         let trailer = b"\x90\x93\xc3\xc2\x91\x94\x01\x03\xcd\x01\x2c\xc4\x01\x02";
         assert_eq!(stamped.encode(), [&turn.encode()[..], trailer].concat());
         assert_eq!(SyncMessage::decode(&stamped.encode().into()), Ok(stamped));

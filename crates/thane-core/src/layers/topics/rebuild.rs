@@ -7,9 +7,6 @@
 
 use std::cmp::max;
 
-use thane_wire::Error;
-use thane_wire::wire::wire;
-
 use super::authority::GROUPS_MAX;
 use super::batch::Sender;
 use super::execute::is_creatable;
@@ -18,37 +15,6 @@ use super::settings::{Order, Words};
 use super::{Topic, Topics};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
-use crate::layers::command::Command;
-
-/// An encoded command for the agent's restore. Its tag differs from those of all other commands.
-#[doc(hidden)]
-#[derive(Debug)]
-pub enum RebuildCommand {
-    /// Prepares for the restore of another cluster's backup. The response lists the topics that
-    /// the floor cannot protect, because they are already in use.
-    Begin {
-        /// When the backup was taken, in milliseconds since the Unix epoch.
-        backup_time: u64,
-        /// The topics that the restore will create if they are missing.
-        names: Vec<String>,
-    },
-}
-
-wire! {
-    enum RebuildCommand { 66 Begin { backup_time, names } }
-}
-
-impl Command for RebuildCommand {
-    type Layer = Topics;
-    type Answer = Vec<String>;
-
-    fn execute(self, topics: &mut Topics, cx: &mut LayerContext<'_>) -> Result<Vec<String>, Error> {
-        let Self::Begin { backup_time, names } = self;
-        let unprotected = topics.begin_rebuild(cx, backup_time, names);
-        topics.persist_and_notify(cx);
-        Ok(unprotected)
-    }
-}
 
 /// The name of the [`Floor`] among the topic definitions.
 pub(super) const NAME: &str = "(rebuilt)";
@@ -67,7 +33,7 @@ const MS_PER_VERSION: u64 = 2000;
 /// How far below the floor a name is reserved, so that the topic of a concurrent restore wins.
 const RESERVATION_OFFSET: u32 = 4;
 
-/// The latest rebuild. It travels as a tombstone, which older releases forward but do not list.
+/// The latest rebuild. It travels as a tombstone, which no listing shows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Floor {
     /// Lower versions may come from the previous cluster.
@@ -164,7 +130,7 @@ impl Topics {
         backup_time: u64,
         names: Vec<String>,
     ) -> Vec<String> {
-        // Older releases allow a topic with this name.
+        // A topic that was stored before the name was reserved must survive.
         if self.topic(NAME).is_some() {
             return Vec::new();
         }

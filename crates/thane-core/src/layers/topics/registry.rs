@@ -2,9 +2,9 @@
 //! the same name, the later version wins. If the versions are equal, the definition whose topic has
 //! messages wins, and otherwise a deterministic tiebreak decides.
 //!
-//! Older Thane releases compare only the encoded bytes ([`Definition::rank`]). The winner is
-//! therefore *raised* above the loser: it is re-encoded, without changing its meaning, until older
-//! releases choose it too.
+//! That tiebreak compares the encoded bytes ([`Definition::rank`]), and 0.1.4 hashes them too. The winner
+//! is therefore *raised* above the loser: it is re-encoded, without changing its meaning, until the
+//! tiebreak chooses it too.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -63,7 +63,7 @@ impl Definition {
         mix(digest(self.name.as_bytes()) ^ u64::from(self.version))
     }
 
-    /// The ordering that older releases use: by version, then by hash.
+    /// The tiebreak: by version, then by hash.
     fn rank(&self) -> (u32, u64) {
         (self.version, digest(&wire::encode(self)))
     }
@@ -121,7 +121,7 @@ impl Definition {
         })
     }
 
-    /// When the topic was deleted, or 0 if an older release deleted it.
+    /// When the topic was deleted, or 0 in a stored tombstone of an older release.
     pub(crate) fn deleted_at(&self) -> u64 {
         self.settings
             .get(DELETED)
@@ -456,7 +456,7 @@ mod tests {
         );
     }
 
-    /// Chooses a definition as older releases do.
+    /// Chooses a definition by its rank alone.
     fn old_member<'a>(heard: impl IntoIterator<Item = &'a Definition>) -> &'a Definition {
         heard.into_iter().max_by_key(|it| it.rank()).unwrap()
     }

@@ -203,7 +203,7 @@ impl Settings {
             ("start", name_of(&start, &STARTS)),
             ("shard", name_of(&shard, &SHARDS)),
         ];
-        // Older releases do not know these settings, and reject a topic that has them.
+        // These settings mean nothing for other topics.
         let of_total = of_total.into_iter().filter(|_| order == Order::Total);
         let words = [
             ("order", order.to_string()),

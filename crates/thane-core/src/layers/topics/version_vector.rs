@@ -20,7 +20,7 @@ use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 /// Maximum number of publishers in a vector. The least recently read is evicted first. A full
 /// cursor still fits in an HTTP request line.
 const PUBLISHERS_MAX: usize = 1024;
-/// Maximum number of publishers in a vector without an era, which older releases can read.
+/// Maximum number of publishers in a vector without an era. A larger one needs the prefix `v3.`.
 const PUBLISHERS_V2_MAX: usize = 64;
 /// Maximum number of sequence number ranges per publisher. Beyond it, the oldest gap counts as
 /// read.
@@ -324,7 +324,7 @@ impl Wire for PortableCursor {
 }
 
 /// The prefix of a cursor with a version vector. Without a vector, the format is a plain
-/// [`Cursor`], which older releases can read.
+/// [`Cursor`].
 const VERSION: &str = "v2.";
 /// The prefix of a cursor whose vector has an era.
 const VERSION_WITH_ERA: &str = "v3.";
@@ -515,7 +515,7 @@ mod tests {
             thane_wire::wire::decode(&thane_wire::wire::encode(&cursor).into()),
             Ok(cursor)
         );
-        // The format of older releases.
+        // The first format.
         assert_eq!(
             "v1.7.3.9".parse(),
             Ok(PortableCursor::from(Cursor {

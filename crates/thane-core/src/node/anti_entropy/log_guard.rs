@@ -406,7 +406,7 @@ impl Node {
             (Some((peer, _)), _) if is_trusted || fits_voters(&self.layers, &peer.log) => {
                 self.update_log_and_history(peer.log, &trailer.history.unwrap_or_default());
             }
-            // An earlier release has rebuilt the cluster.
+            // The cluster was rebuilt, and no leader has confirmed its log ID yet.
             (None, Some((theirs, own)))
                 if may_follow && LogId::of_raft(theirs.id).origin != own.birth =>
             {

@@ -1,5 +1,5 @@
 //! Keeps apart clusters that each have a Raft log, if one of the two members has no
-//! [log ID](crate::cluster_log): it runs an earlier release, has just been upgraded, or has no topics.
+//! [log ID](crate::cluster_log): its stored data predates log IDs, or it has no topics.
 //!
 //! A full state exchange names the sender's log in its [trailer](super::trailer). A log counts only
 //! while one of its voters is alive, so a member whose voters were replaced while it was away still

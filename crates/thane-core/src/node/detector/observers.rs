@@ -338,13 +338,6 @@ impl Observation {
         }
     }
 
-    pub(super) fn note_stopping(&mut self, id: MemberId) {
-        if let Some(subject) = self.subjects.get_mut(&id) {
-            subject.is_stopping = true;
-            subject.has_exited = Some(false);
-        }
-    }
-
     pub(super) fn is_stopping(&self, id: MemberId) -> bool {
         self.subjects
             .get(&id)

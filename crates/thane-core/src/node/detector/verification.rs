@@ -371,13 +371,6 @@ impl FailureDetector {
             .and_then(|it| it.rounds.as_mut());
         match (report.finding, rounds) {
             (Finding::Missing, _) => self.witness(cx, id, sender),
-            (Finding::Stopping, rounds) if sender == id => {
-                // Earlier releases send a packet, which can arrive after the end of the connection.
-                if let Some(rounds) = rounds {
-                    rounds.ending = None;
-                }
-                self.observation.note_stopping(id);
-            }
             (Finding::Responded, Some(_)) => self.subject_responded(cx, id),
             (Finding::Silent | Finding::Refused, Some(rounds)) => {
                 let Some(finding) = rounds.witnesses.get_mut(&sender) else {

@@ -6,13 +6,12 @@ use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::doctor::{KEY_CHARS, WireForm};
 
 use super::acl_coverage::Coverage;
-use super::survey::Survey;
 use crate::operations::{Agent, members};
 
 /// Adds the members without ACLs if any member enforces them, and the policies in the settings if
 /// this agent does.
-pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosis) {
-    let coverage = Coverage::read(&agent.node, survey).await;
+pub(super) async fn add(agent: &Agent, diagnosis: &mut Diagnosis) {
+    let coverage = Coverage::read(&agent.node).await;
     if coverage.has(Enforcement::Enforced) {
         // An open agent that is rebooting will serve the data when it returns.
         let departed = agent.node.acl_enforcement_of_departed().await;

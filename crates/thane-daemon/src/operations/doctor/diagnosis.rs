@@ -82,7 +82,7 @@ impl Backend {
         diagnosis
             .long_steps
             .extend(step.map(|(took, cause)| (cause, took.as_millis() as u64)));
-        access::add(agent, &survey, &mut diagnosis).await;
+        access::add(agent, &mut diagnosis).await;
         identity::add(agent, &survey, &mut diagnosis).await;
         replicas::add(agent, &survey, &mut diagnosis).await;
         operator::add(node, &survey, &mut diagnosis);

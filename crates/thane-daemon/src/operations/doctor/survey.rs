@@ -1,4 +1,4 @@
-//! Queries other agents for facts that only they know: their `-http-kv`, `-acl` and `-identity`
+//! Queries other agents for facts that only they know: their `-http-kv` and `-identity`
 //! settings, and the usage of the consistent keys.
 //!
 //! A tag could spread these settings to every member, but tags belong to the user. A survey is sent
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use thane::access::Enforcement;
-use thane::calls::{CallError, SURVEY_SERVICE};
+use thane::calls::SURVEY_SERVICE;
 use thane::identity::{Identities, IdentityReport, PublicKey, Standing};
 use thane::sync::lock;
 use thane::task::boxed;
@@ -44,13 +44,11 @@ const AGE_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Response {
-    /// Version 0.1.0 does not send this field.
-    version: Option<String>,
+    version: String,
     /// `None` if the agent does not serve `/v1/kv`.
     http_kv: Option<String>,
     /// `None` unless the agent has a current replica.
     consistent: Option<ConsistentUsage>,
-    enforces_acl: bool,
     is_identity_optional: bool,
     has_obsolete_log: bool,
     /// The trusted operator keys, separated by spaces.
@@ -87,8 +85,6 @@ pub(super) struct Survey {
     pub(super) skipped: usize,
     /// The number of members that responded, but select no key space.
     pub(super) unset: usize,
-    /// Whether each member that responded enforces ACLs.
-    pub(super) acl: BTreeMap<String, Enforcement>,
     /// The members that are known to have `identity = "optional"`.
     pub(super) identity_optional: Vec<String>,
     /// The members with a Raft log from before a recovery, including this one.
@@ -173,14 +169,8 @@ impl Survey {
             responses.extend(join_all(calls).await);
         }
         for (name, response) in asked.iter().zip(responses) {
-            match response.map(|body| serde_json::from_slice(&body)) {
-                Ok(Ok(response)) => survey.add(name, response),
-                // This member does not respond to surveys, so it has no ACLs: ACLs require a data
-                // directory, and every agent with one responds.
-                Err(CallError::NoService(_)) => {
-                    _ = survey.acl.insert(name.to_owned(), Enforcement::Open);
-                }
-                _ => {}
+            if let Ok(Ok(response)) = response.map(|body| serde_json::from_slice(&body)) {
+                survey.add(name, response);
             }
         }
         if has_obsolete_log(node).await {
@@ -196,14 +186,6 @@ impl Survey {
         if response.has_obsolete_log {
             self.obsolete_logs.insert(name.to_owned());
         }
-        self.acl.insert(
-            name.to_owned(),
-            if response.enforces_acl {
-                Enforcement::Enforced
-            } else {
-                Enforcement::Open
-            },
-        );
         self.refused_hosts.extend(response.refused_hosts);
         self.clocks.extend(
             response
@@ -212,10 +194,7 @@ impl Survey {
         );
         self.operator_keys
             .insert(name.to_owned(), response.operator_keys);
-        self.versions.insert(
-            name.to_owned(),
-            response.version.unwrap_or_else(|| "0.1.0".to_owned()),
-        );
+        self.versions.insert(name.to_owned(), response.version);
         self.skipped -= 1;
         match response.http_kv {
             Some(setting) => _ = self.http_kv.insert(name.to_owned(), setting),
@@ -365,10 +344,9 @@ pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
             refused_hosts = RefusedHost::all_in(&report);
         }
         let response = Response {
-            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             http_kv: http_kv(&agent),
             consistent,
-            enforces_acl: agent.authorizer.is_enforcing(),
             is_identity_optional: super::identity::is_optional(&agent),
             has_obsolete_log: has_obsolete_log(node).await,
             operator_keys: super::operator::trusted_keys(node),

@@ -387,7 +387,7 @@ mod tests {
             ("the new disk is catching up", "a b c! c?", "a! b! c!"),
             ("the new disk is a learner", "a b c! c?", "a! b! c! c?"),
             (
-                "an earlier release is in joint consensus",
+                "the voters are in joint consensus",
                 "a b c c!",
                 "a! b! c c!",
             ),

@@ -189,10 +189,12 @@ fn address(instance: &Instance) -> Option<SocketAddress> {
 /// Returns the service's locality, falling back to the locality of its member.
 fn locality(instance: &Instance) -> Locality {
     let tag = |name| instance.node.meta.get(name).map_or("", String::as_str);
-    let (region, zone) = instance
-        .service
-        .locality()
-        .map_or((tag(REGION), tag(ZONE)), |own| (own.region, own.zone));
+    let own = &instance.service.locality;
+    let (region, zone) = if own.is_empty() {
+        (tag(REGION), tag(ZONE))
+    } else {
+        (&*own.region, &*own.zone)
+    };
     Locality {
         region: region.to_owned(),
         zone: zone.to_owned(),

@@ -160,10 +160,10 @@ async fn envoy_gets_weights_health_and_zones() {
     let same = ask(&json!({"resourceNames": ["web", "none"]})).await.json();
     assert_eq!(same["version_info"], answer["version_info"]);
     let mut moved = service("w1", "", Health::Passing);
-    moved.set_locality(Locality {
-        region: "eu",
-        zone: "eu-1",
-    });
+    moved.locality = Locality {
+        region: "eu".to_owned(),
+        zone: "eu-1".to_owned(),
+    };
     agent.register(moved).await;
     let changed = ask(&request).await.json();
     assert_ne!(changed["version_info"], answer["version_info"]);

@@ -6,7 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Weak;
 use std::time::Duration;
 
-use thane_core::services::{NUMBER, PortTestResult};
+use thane_core::Input;
+use thane_core::services::PortTestResult;
+use thane_core::services::command::ServicesCommand;
 use thane_wire::CollectExt;
 use thane_wire::gossip::digest;
 use tokio::task::JoinSet;
@@ -45,8 +47,12 @@ impl Catalog {
                     tracing::info!(target: "thane::serf", kind = "port_test", "this node is cut off; the lost instances {finding}");
                 }
                 if let Some(node) = Node::upgrade(&node) {
+                    let report = match result {
+                        PortTestResult::Open => ServicesCommand::PortsOpen,
+                        PortTestResult::Closed => ServicesCommand::PortsClosed,
+                    };
                     // This fails only if the node has stopped.
-                    _ = node.command_layer(NUMBER, result.encode()).await;
+                    _ = node.submit(Input::Services(report)).await;
                 }
             }
         };

@@ -10,7 +10,7 @@ use thane_wire::wire::{self, wire};
 use super::{Definition, Failover, QUERY_BYTES_MAX, ServiceQuery, Template};
 use crate::Error;
 
-/// The version of the value. It changes only if earlier releases must not execute the query.
+/// The version of the value. It changes only if the preceding release must not execute the query.
 const VERSION: u32 = 1;
 
 /// A definition with its timestamps, in milliseconds since 1970.

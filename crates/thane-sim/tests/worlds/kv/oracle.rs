@@ -8,14 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use thane_core::Replay;
-use thane_core::kv::backup::{BackupAnswer, BackupCommand, SavedKey};
-use thane_core::kv::command::Action;
+use thane_core::kv::backup::SavedKey;
+use thane_core::kv::command::{Action, KvAnswer, KvCommand};
 use thane_core::kv::{Entry, NUMBER, PlantedBug, Value};
 use thane_sim::check::values;
 use thane_sim::{Crash, Latency, Loss, Quality, Rows, SimRng};
-use thane_wire::wire;
 
 use super::packing::add_history;
 use super::{Cluster, edit, put, seeds};
@@ -252,17 +250,10 @@ impl Run {
         self.pass(SECOND)
     }
 
-    fn command_backup(&mut self, at: usize, command: &BackupCommand) -> Bytes {
-        let command = wire::encode(command);
-        let answer = self
-            .cluster
-            .world
-            .command(self.cluster.hosts[at], |node, now| {
-                node.command_layer(now, NUMBER, &command)
-            });
-        wire::decode::<BackupAnswer>(&answer.unwrap().unwrap())
-            .unwrap()
-            .history
+    fn command(&mut self, at: usize, command: KvCommand) -> KvAnswer {
+        let Cluster { world, hosts, .. } = &mut self.cluster;
+        let answer = world.command(hosts[at], |node, now| node.command_kv(now, command));
+        answer.unwrap().unwrap()
     }
 
     /// Wipes three servers and restores their last backup, while two devices keep their disks.
@@ -280,13 +271,11 @@ impl Run {
             .map(|entry| entry.time)
             .max()
             .unwrap_or_default();
-        let history = self.command_backup(
-            0,
-            &BackupCommand::Save {
-                now,
-                prefix: String::new(),
-            },
-        );
+        let prefix = String::new();
+        let KvAnswer::History(history) = self.command(0, KvCommand::SaveHistory { now, prefix })
+        else {
+            panic!("the store has returned no history");
+        };
         let view = self.cluster.view(0).clone();
         let entries: Vec<_> = view.all("").collect();
         let saved = entries.iter().map(|Entry { key, value, .. }| SavedKey {
@@ -309,11 +298,11 @@ impl Run {
             }
         } else {
             for command in [
-                BackupCommand::Begin { history },
-                BackupCommand::Merge { now, keys },
-                BackupCommand::Finish,
+                KvCommand::BeginMerge { history },
+                KvCommand::Merge { now, keys },
+                KvCommand::FinishMerge,
             ] {
-                self.command_backup(0, &command);
+                self.command(0, command);
             }
         }
         Ok(())

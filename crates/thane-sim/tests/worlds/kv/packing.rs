@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::Config;
-use thane_core::kv::backup::{ABSORBED_MAX, BackupCommand};
+use thane_core::kv::backup::ABSORBED_MAX;
 use thane_core::kv::command::Action;
 use thane_core::kv::{NUMBER, Value};
 use thane_sim::{Crash, Quality, Rows, SimRng};
@@ -185,7 +185,7 @@ fn a_damaged_block_is_fetched_again_instead_of_deleted() {
 fn absorbing_parts_keeps_the_value_until_the_counter_is_deleted() {
     let mut cluster = with_history(1500, uncompressed);
     start_all(&mut cluster);
-    let absorb = thane_wire::wire::encode(&BackupCommand::Absorb {
+    let absorb = thane_wire::wire::encode(&thane_core::kv::command::KvCommand::Absorb {
         key: COUNTER.into(),
         expects: None,
     });

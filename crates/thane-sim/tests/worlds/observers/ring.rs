@@ -1,7 +1,7 @@
 //! The tail of gossip, and the traffic of members that have lost their voters.
 
 use thane_core::QueryParams;
-use thane_core::calls::{self, Reconnect};
+use thane_core::calls::{self, Command};
 
 use super::*;
 
@@ -74,7 +74,7 @@ fn members_that_look_for_their_voters_send_at_most_twice_their_idle_traffic() {
 
         world.crash(host(1), Crash::Process);
         world.crash(host(2), Crash::Process);
-        let reconnect = Reconnect {
+        let reconnect = Command::Reconnect {
             members: ["n0", "n1", "n2"].map(str::to_owned).into(),
         }
         .encode();

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::Replay;
+use thane_core::topics::PortableCursor;
 use thane_core::topics::authority::{Batch, Card, Reply, Request, Route};
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
-use thane_core::topics::{NUMBER, PortableCursor, RebuildCommand};
 use thane_sim::{Crash, Quality};
 
 use super::cluster::{Cluster, payloads, topics_at};
@@ -43,14 +43,11 @@ fn run(cluster: &mut Cluster, at: usize, steps: &str) {
                 cluster.ask(at, TopicCommand::Authority(request)).unwrap();
             }
             ["restore", day, ref names @ ..] => {
-                let command = thane_wire::wire::encode(&RebuildCommand::Begin {
+                let command = TopicCommand::Rebuild {
                     backup_time: time_of(day),
                     names: names.iter().map(ToString::to_string).collect(),
-                });
-                let result = cluster.world.command(cluster.hosts[at], |node, now| {
-                    node.command_layer(now, NUMBER, &command)
-                });
-                result.unwrap().unwrap();
+                };
+                cluster.ask(at, command).unwrap();
             }
             _ => panic!("unknown step {step:?}"),
         }

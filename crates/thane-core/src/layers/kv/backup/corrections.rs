@@ -61,7 +61,7 @@ fn corrections(contents: &Contents, key: &str) -> Vec<Write> {
 
 impl Replica {
     /// Sets all of these counters, or none.
-    pub(super) fn correct(
+    pub(in crate::layers::kv) fn correct(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,

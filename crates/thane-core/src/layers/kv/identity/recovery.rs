@@ -22,7 +22,7 @@ use crate::layers::kv::write::{Dot, Write};
 /// have missed writes.
 const WITNESSES: usize = 3;
 
-/// Maximum number of rounds of fingerprint requests. Earlier releases keep no fingerprints, so
+/// Maximum number of rounds of fingerprint requests. Some members may not respond, so
 /// after the last round the writer relies on the reports that it has received.
 const ROUNDS_MAX: u32 = 3;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{FlowId, TICK, log_of};
 use crate::layer::LayerContext;
 use crate::layers::topics::limits::NUMBER_MAX;
-use crate::layers::topics::messages::{MessageRange, Part};
+use crate::layers::topics::messages::Part;
 use crate::layers::topics::{Topics, send_parts};
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::Time;
@@ -106,8 +106,6 @@ impl Topics {
             } else {
                 search.rounds_left -= 1;
                 questions.push(Part::Seek(id.clone()));
-                // Earlier releases understand only this form.
-                questions.push(Part::Ask(MessageRange::new(id.topic, &id.sender, first)));
                 members = vec![id.sender.member.clone()];
             }
         }

@@ -40,7 +40,7 @@ pub(super) struct Eras {
     pub(super) forgotten: Forgotten,
 }
 
-/// The eras that accompany a list of [`KnownMessages`]. Older releases send none.
+/// The eras that accompany a list of [`KnownMessages`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Stamps {
     pub(crate) era: u32,
@@ -187,35 +187,26 @@ impl Log {
     pub(crate) fn merge_stamps(
         &mut self,
         theirs: &[KnownMessages],
-        stamps: Option<&Stamps>,
+        stamps: &Stamps,
         now: Time,
     ) -> Merged {
         let before = self.era();
-        let mut merged = Merged::default();
-        if let Some(stamps) = stamps {
-            merged.is_ahead = stamps.era < before;
-            merged.was_away = stamps.era > before && self.enter(stamps.era, now);
-        }
-        let era = self.era();
+        let mut merged = Merged {
+            is_ahead: stamps.era < before,
+            was_away: stamps.era > before && self.enter(stamps.era, now),
+            ..Merged::default()
+        };
         let horizon = self.horizon();
         for (index, known) in theirs.iter().enumerate() {
             let ours = self
                 .senders
                 .get(&known.sender)
                 .map(|publisher| publisher.era);
-            let stamp = match stamps {
-                Some(stamps) => stamps.of(index),
-                // An older release forgets nothing, so a publisher without messages is probably one
-                // that was forgotten here. It is adopted so that the digests match, unless the
-                // peer's table is full and they cannot.
-                None if horizon == 0 || known.retained_from < known.numbers.end() => era,
-                None if theirs.len() < SENDERS_MAX => horizon,
-                None => 0,
-            };
+            let stamp = stamps.of(index);
             if stamp.max(ours.unwrap_or_default()) < horizon || !self.has_room_for(&known.sender) {
                 continue;
             }
-            merged.is_ahead |= stamps.is_some() && ours.is_some_and(|ours| ours > stamp);
+            merged.is_ahead |= ours.is_some_and(|ours| ours > stamp);
             match ours {
                 Some(_) => self.stamp(&known.sender, stamp),
                 None if self.eras.forgotten.get(known.sender.digest()).is_some() => {
