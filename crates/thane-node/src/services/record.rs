@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::wire::{self, Form, Reader, Unbounded, Writer, wire};
+use thane_wire::wire::{self, Form, Plain, Reader, Unbounded, Writer, wire};
 
 /// A health status. Worse statuses compare as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -273,6 +273,48 @@ fn placement_fields(service: &mut Service) -> [(&'static str, &mut String); 3] {
     ]
 }
 
+/// Moves the socket path and the locality out of a service.
+fn take_placement(service: &mut Service) -> BTreeMap<String, ServiceAddress> {
+    let fields = placement_fields(service).into_iter();
+    let entries = fields.filter(|(_, value)| !value.is_empty());
+    let entries = entries.map(|(name, value)| {
+        let address = std::mem::take(value);
+        (name.to_owned(), ServiceAddress { address, port: 0 })
+    });
+    entries.collect()
+}
+
+/// Moves the socket path and the locality from these entries into a service.
+fn apply_placement(service: &mut Service, entries: &mut BTreeMap<String, ServiceAddress>) {
+    for (name, value) in placement_fields(service) {
+        *value = entries.remove(name).unwrap_or_default().address;
+    }
+}
+
+/// The encoding of a service outside a [`Record`], which has its placement among the tagged addresses.
+pub(super) struct WithPlacement;
+
+impl Form<Service> for WithPlacement {
+    fn values(service: &Service) -> usize {
+        Plain::values(service)
+    }
+
+    fn write(service: &Service, w: &mut Writer<'_>) {
+        let mut service = service.clone();
+        let placement = take_placement(&mut service);
+        service.tagged_addresses.extend(placement);
+        Plain::write(&service, w);
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Service, DecodeError> {
+        let mut service: Service = Plain::read(r, field)?;
+        let mut addresses = std::mem::take(&mut service.tagged_addresses);
+        apply_placement(&mut service, &mut addresses);
+        service.tagged_addresses = addresses;
+        Ok(service)
+    }
+}
+
 /// An empty part of kind 32, which precedes a copy of an external node or service. Releases up to
 /// 0.1.4 announce and store such copies for members of 0.1.0.
 const COPY_MARK: [u8; 2] = [0x91, 32];
@@ -294,12 +336,7 @@ impl Record {
         let (first, checks) = match self {
             Self::Service(service) => {
                 let mut first = service.clone();
-                for (name, value) in placement_fields(&mut first) {
-                    let address = std::mem::take(value);
-                    if !address.is_empty() {
-                        placement.insert(name.to_owned(), ServiceAddress { address, port: 0 });
-                    }
-                }
+                placement = take_placement(&mut first);
                 (Part::Service(first), &service.checks[..])
             }
             Self::Node(node) => (Part::Node(node.clone()), &node.checks[..]),
@@ -324,9 +361,7 @@ impl Record {
                 (Part::Output(text), None) => record = Some(Self::Output(text)),
                 (Part::Check(check), Some(Self::Service(service))) => service.checks.push(check),
                 (Part::Placement(mut entries), Some(Self::Service(service))) => {
-                    for (name, value) in placement_fields(service) {
-                        *value = entries.remove(name).unwrap_or_default().address;
-                    }
+                    apply_placement(service, &mut entries);
                 }
                 (Part::Check(check), Some(Self::Node(node))) => node.checks.push(check),
                 _ => {

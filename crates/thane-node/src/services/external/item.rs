@@ -15,7 +15,7 @@ use thane_wire::wire::{self, Last, wire};
 
 use super::{ExternalCheck, ExternalNode, PREFIX, Part};
 use crate::kv::{Action, Edit, Entry};
-use crate::services::record::Service;
+use crate::services::record::{Service, WithPlacement};
 
 pub(crate) const REMOVALS: &str = "removed/";
 /// The version of the values. Fields can be appended without raising it.
@@ -72,7 +72,7 @@ wire! {
     enum Part { 1 Node, 2 Service(id), 3 Check(id) }
     struct Removal { owner, node, part }
     enum Item {
-        1 Node(node), 2 Service { node, service }, 3 Check { node, check }, 4 Removal(removal), 5 Tombstone { node, check }
+        1 Node(node), 2 Service { node, service: WithPlacement }, 3 Check { node, check }, 4 Removal(removal), 5 Tombstone { node, check }
     }
     struct Stamped { stamp, item, checks: Last }
     struct Versioned { version, stamped } => is_known
@@ -241,4 +241,33 @@ fn segment(name: &str) -> String {
         }
     }
     segment
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_external_service_keeps_its_placement_as_0_1_4_stored_it() {
+        use crate::services::ServiceAddress;
+        let item = |service| Item::Service {
+            node: "x".to_owned(),
+            service,
+        };
+        let mut placed = Service {
+            socket_path: "/s".to_owned(),
+            ..Service::default()
+        };
+        placed.locality.zone = "z".to_owned();
+        let entries = [("\0socket_path", "/s"), ("\0zone", "z")].map(|(name, value)| {
+            let address = value.to_owned();
+            (name.to_owned(), ServiceAddress { address, port: 0 })
+        });
+        let stored = wire::encode(&item(Service {
+            tagged_addresses: entries.into(),
+            ..Service::default()
+        }));
+        assert_eq!(wire::encode(&item(placed.clone())), stored);
+        assert_eq!(wire::decode(&stored.into()), Ok(item(placed)));
+    }
 }
