@@ -28,7 +28,12 @@ pub(super) async fn status_of(node: &Node, card: &Card, group: u32) -> Vec<Order
         sleep_until(began + NOTICING).await;
         reports = Reports::collect(node, card, group).await;
     }
-    reports.describe(group)
+    let mut voters = reports.describe(group);
+    let outdated = node.outdated_members().await;
+    for voter in voters.iter_mut().filter(|it| outdated.contains(&it.member)) {
+        "it runs a release before 0.1.4; upgrade it".clone_into(&mut voter.problem);
+    }
+    voters
 }
 
 struct Reports {

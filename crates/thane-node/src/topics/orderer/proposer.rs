@@ -530,9 +530,7 @@ impl<T> Proposer<T> {
             return;
         }
         let error = if self.attempts.is_in_doubt {
-            Error::in_doubt(format!(
-                "{error}; the messages may be published all the same"
-            ))
+            Error::in_doubt(format!("{error}; the request may still take effect"))
         } else {
             error.clone()
         };
