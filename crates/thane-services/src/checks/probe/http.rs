@@ -8,13 +8,11 @@ mod exchange;
 mod response;
 mod url;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::{HeaderName, HeaderValue, Method};
-use percent_encoding::percent_decode_str;
+use http::{HeaderName, HeaderValue, Method, StatusCode};
 use thane::services::Health;
 use tokio::time::Instant;
 
@@ -36,14 +34,10 @@ const TRANSPORT_HEADERS: [&str; 4] = [
 ];
 /// Headers that a redirect must not pass on to another domain.
 const SENSITIVE_HEADERS: [&str; 4] = ["Authorization", "Cookie", "Cookie2", "WWW-Authenticate"];
-/// Headers whose values are no secrets, and occur in responses for other reasons.
+/// Headers whose values are no secrets.
 const PUBLIC_HEADERS: [&str; 4] = ["Accept", "Content-Type", "Host", "User-Agent"];
-/// Shorter values, such as `true`, occur in responses by chance, and are too short for a token.
-const SECRET_BYTES_MIN: usize = 6;
-/// What replaces a secret in a check's output. It is no longer than any secret.
-const HIDDEN: &str = "<...>";
-/// What replaces a response whose secrets cannot be hidden one by one.
-const WITHHELD: &str = "(the response repeats a secret of the request)";
+/// What replaces the response to a request that may have a secret.
+const WITHHELD: &str = "(not shown, because it could repeat the request's query, headers or body)";
 
 /// The HTTP settings of a check.
 #[derive(Debug, Clone, Copy)]
@@ -56,60 +50,14 @@ pub(super) struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// The parts of this request that may be secret.
-    fn secrets(&self) -> Vec<String> {
-        let query = self.url.split_once('?').map_or("", |(_, query)| query);
-        let query = query.split('#').next().unwrap_or_default();
-        let values = query
-            .split('&')
-            .map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
-        let mut secrets = Vec::new();
-        for value in values {
-            secrets.push(value.to_owned());
-            secrets.push(percent_decode_str(value).decode_utf8_lossy().into_owned());
-        }
-        for (name, values) in self.header {
-            if !is_one_of(name, &PUBLIC_HEADERS) {
-                secrets.extend(values.iter().map(|value| value.trim().to_owned()));
-            }
-        }
-        if let Some(plain) = Url::parse(self.url).ok().and_then(|url| url.credentials()) {
-            secrets.push(STANDARD.encode(&plain));
-            secrets.push(String::from_utf8_lossy(&plain).into_owned());
-        }
-        secrets.push(self.body.to_owned());
-        secrets
+    /// Whether the request may have a secret. Error pages and redirects repeat requests in any
+    /// encoding, so no search could find it in the response.
+    fn is_confidential(&self) -> bool {
+        let has_credentials = Url::parse(self.url).is_ok_and(|url| url.credentials().is_some());
+        let mut names = self.header.keys();
+        let has_own_header = names.any(|name| !is_one_of(name, &PUBLIC_HEADERS));
+        has_credentials || has_own_header || self.url.contains('?') || !self.body.is_empty()
     }
-
-    /// Hides the secrets that a response repeats, as error pages do. A server may escape them, which
-    /// leaves only their runs of letters and digits intact, so those are hidden too. If all the runs of
-    /// a secret are too short for that, and the response has them all, none of it is shown.
-    fn without_echoes(&self, response: &str) -> String {
-        let secrets = self.secrets();
-        let all_runs = secrets.iter().flat_map(|secret| runs(secret));
-        let parts = secrets.iter().map(String::as_str).chain(all_runs);
-        // The longest come first, because they may contain others.
-        let parts: BTreeSet<_> = parts
-            .filter(|part| part.len() >= SECRET_BYTES_MIN)
-            .map(|part| (Reverse(part.len()), part))
-            .collect();
-        let shown = parts.iter().fold(response.to_owned(), |text, (_, part)| {
-            text.replace(part, HIDDEN)
-        });
-        let is_repeated = |secret: &String| {
-            secret.len() >= SECRET_BYTES_MIN && runs(secret).all(|run| shown.contains(run))
-        };
-        if secrets.iter().any(is_repeated) {
-            WITHHELD.to_owned()
-        } else {
-            shown
-        }
-    }
-}
-
-/// The runs of letters and digits in a text.
-fn runs(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| !c.is_ascii_alphanumeric())
 }
 
 pub(super) async fn run(
@@ -134,14 +82,27 @@ pub(super) async fn run(
         reason,
         body,
         ..
-    } = response.map_err(|problem| failed(&without_secrets(&request.url.to_string()), problem))?;
+    } = response.map_err(|problem| {
+        if call.is_confidential() {
+            failed(&url, problem)
+        } else {
+            failed(&without_secrets(&request.url.to_string()), problem)
+        }
+    })?;
     let health = match status {
         200..=299 => Health::Passing,
         429 => Health::Warning,
         _ => Health::Critical,
     };
-    let response = format!("{reason} Output: {}", String::from_utf8_lossy(&body));
-    let response = call.without_echoes(&response);
+    let response = if call.is_confidential() {
+        let code = StatusCode::from_u16(status).ok();
+        let reason = code
+            .and_then(|it| it.canonical_reason())
+            .unwrap_or_default();
+        format!("{reason} Output: {WITHHELD}")
+    } else {
+        format!("{reason} Output: {}", String::from_utf8_lossy(&body))
+    };
     Ok((health, format!("HTTP {method} {url}: {status} {response}")))
 }
 
@@ -259,10 +220,8 @@ impl<'a> Request<'a> {
         let location = location.as_deref().ok_or_else(|| {
             Problem::service(format!("{status} response missing Location header"))
         })?;
-        let unparsable = |reason| {
-            let shown = without_secrets(location);
-            format!("failed to parse Location header {shown:?}: {reason}")
-        };
+        // The location is not shown, because it may repeat a secret of the request.
+        let unparsable = |reason| format!("failed to parse Location header: {reason}");
         let next = self
             .url
             .join(location)
@@ -298,44 +257,4 @@ fn title_case(method: &str) -> String {
         .into_iter()
         .chain(characters.map(|c| c.to_ascii_lowercase()))
         .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_response_cannot_repeat_the_secrets_of_its_request() {
-        let header = [
-            ("Authorization", "Bearer 0123456789"),
-            ("Accept", "application/json"),
-            ("X-Key", "AbCdEf12/GhIjKl+9="),
-            ("X-Password", "Tr0u/b4d&r"),
-        ];
-        let header = header.map(|(name, value)| (name.to_owned(), vec![value.to_owned()]));
-        let call = Call {
-            url: "http://me:password@db/health?full=true&token=open%20sesame&pin=1234#top",
-            method: "GET",
-            header: &header.into(),
-            body: r#"{"pin": "correct-horse"}"#,
-            follows_redirects: true,
-        };
-        for (response, shown) in [
-            (
-                "no /health?token=open%20sesame&pin=1234",
-                "no /health?token=<...>&pin=1234",
-            ),
-            (r#"{"token": "open sesame"}"#, r#"{"token": "<...>"}"#),
-            ("Bearer 0123456789 expired", "<...> expired"),
-            ("0123456789 expired", "<...> expired"),
-            ("Basic bWU6cGFzc3dvcmQ=", "Basic <...>"),
-            (r"AbCdEf12\/GhIjKl+9=", r"<...>\/<...>+9="),
-            ("%3DAbCdEf12%2FGhIjKl%2B9", "%3D<...>%2F<...>%2B9"),
-            (r#"{"pin":"correct-horse"}"#, r#"{"pin":"<...>-horse"}"#),
-            (r"bad password Tr0u\/b4d&amp;r", WITHHELD),
-            ("true application/json", "true application/json"),
-        ] {
-            assert_eq!(call.without_echoes(response), shown);
-        }
-    }
 }

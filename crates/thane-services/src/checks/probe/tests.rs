@@ -882,3 +882,29 @@ async fn only_the_agents_setting_adds_a_client_certificate() {
         assert!(error.to_string().contains(verdict), "{error}");
     }
 }
+
+#[tokio::test]
+async fn the_response_to_a_request_with_a_secret_is_not_shown() {
+    let address = serve(&["HTTP/1.1 403 Bad PIN\r\nContent-Length: 7\r\n\r\nbad PIN"; 5])
+        .await
+        .0;
+    let plain = format!("http://{address}/");
+    for (url, name, body, is_shown) in [
+        (plain.clone(), "Accept", "", true),
+        (plain.clone(), "X-Pin", "", false),
+        (plain.clone(), "Accept", "pin", false),
+        (format!("{plain}?pin"), "Accept", "", false),
+        (format!("http://me:pin@{address}/"), "Accept", "", false),
+    ] {
+        let (_, output) = run(Probe::Http {
+            url,
+            method: String::new(),
+            header: [(name.to_owned(), vec!["pin".to_owned()])].into(),
+            body: body.to_owned(),
+            tls_skip_verify: false,
+        })
+        .await;
+        assert_eq!(output.contains("PIN"), is_shown, "{output}");
+        assert!(output.contains(": 403 "), "{output}");
+    }
+}
