@@ -596,15 +596,14 @@ impl Builder {
         else {
             return Ok(None);
         };
-        match self
-            .host
-            .offload(move || snapshot::open(path, rejoin_after_leave))
-            .await
-        {
+        let writable = path.clone();
+        let open = move || snapshot::open(writable, rejoin_after_leave);
+        match self.host.offload(open).await {
             Err(error) if !is_required => {
                 tracing::error!(target: "thane::serf", kind = "snapshot_error", "{error}; until that is fixed, this node does not remember its cluster across \
                      restarts");
-                Ok(None)
+                let open = move || snapshot::open_read_only(path, rejoin_after_leave);
+                Ok(self.host.offload(open).await.ok())
             }
             opened => opened.map(Some),
         }

@@ -60,11 +60,30 @@ pub(crate) struct Opened {
 ///
 /// A truncated last line is removed. If the file is missing but an interrupted compaction left its
 /// replacement behind, the replacement is used.
+pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, StartError> {
+    let mut options = OpenOptions::new();
+    options.read(true).append(true).create(true);
+    files::set_mode(&mut options, 0o644);
+    open_with(path, rejoin_after_leave, &options)
+}
+
+/// Like [`open`], for a file that cannot be written. It still tells the node which members it misses.
+pub(crate) fn open_read_only(
+    path: PathBuf,
+    rejoin_after_leave: bool,
+) -> Result<Opened, StartError> {
+    open_with(path, rejoin_after_leave, OpenOptions::new().read(true))
+}
+
 #[expect(
     clippy::needless_pass_by_value,
     reason = "the thread that runs this function must own its arguments"
 )]
-pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, StartError> {
+fn open_with(
+    path: PathBuf,
+    rejoin_after_leave: bool,
+    options: &OpenOptions,
+) -> Result<Opened, StartError> {
     let wrong = |problem: String| StartError::Snapshot {
         path: path.clone(),
         problem,
@@ -88,9 +107,6 @@ pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, St
         files::rename(&compact, &target).map_err(|error| failed(&error))?;
         tracing::warn!(target: "thane::serf", kind = "snapshot_recovered", "the snapshot {} is missing; using {}, left by an interrupted compaction", path.display(), compact.display());
     }
-    let mut options = OpenOptions::new();
-    options.read(true).append(true).create(true);
-    files::set_mode(&mut options, 0o644);
     let mut file = options.open(&target).map_err(|error| failed(&error))?;
     let size = file.metadata().map_err(|error| failed(&error))?.len();
     if size > FILE_BYTES_MAX {

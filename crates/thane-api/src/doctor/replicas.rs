@@ -52,10 +52,10 @@ enum Unit {
 
 const RECONNECT_MEMBERS: &str = "Check the network between this agent and the other members, and its -retry-join addresses. It \
      catches up automatically. If the missing members are gone permanently, remove them with \
-     'thane force-leave'.";
+     'thane force-leave', and from the seeds.";
 
 const FIND_CLUSTER: &str = "An agent that has never caught up waits for a member that has. Check that each agent \
-     reaches one of its seeds, that a majority of the voters is running, and that the other members \
+     reaches one of its seeds, that the voters are running, and that the other members \
      are not cut off: run 'thane doctor' on them. Remove seeds that are gone from -retry-join, and \
      members that are gone with 'thane force-leave'.";
 

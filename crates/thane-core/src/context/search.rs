@@ -95,6 +95,7 @@ pub(crate) struct Progress {
     /// while other cells may still contact this one.
     pub(crate) placing: Option<Placing>,
     pub(crate) expects_voters: bool,
+    pub(crate) has_former_members: bool,
     pub(crate) absence: Option<Absence>,
 }
 
@@ -147,6 +148,7 @@ impl Context {
                 placing
             },
             expects_voters: !self.log.expected_voters.is_empty(),
+            has_former_members: !self.search.former.is_empty(),
             absence: self.search.absence,
         }
     }

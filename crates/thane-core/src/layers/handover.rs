@@ -5,7 +5,8 @@
 //! there, and waits until the receiver has it on disk (`transfer`). On every other member, it
 //! responds to those requests (`messages`), and remembers who has announced a stop (`peers`).
 //!
-//! The layer also remembers which replicas have ever caught up (`caught_up`), and stores the user
+//! The layer also remembers which replicas have ever caught up (`caught_up`) and which members a
+//! leave has left behind (`left_behind`), and stores the user
 //! events that wait for the end of an outage (`events`).
 //!
 //! The application sends [`Command::Advance`] until the [`Status`] has an outcome. Turn the layer on
@@ -13,6 +14,7 @@
 
 mod caught_up;
 mod events;
+mod left_behind;
 mod messages;
 mod peers;
 mod transfer;
@@ -28,6 +30,7 @@ use thane_wire::wire::{self, Most, Unbounded, wire};
 
 use self::caught_up::CaughtUp;
 use self::events::EventRows;
+use self::left_behind::LeftBehind;
 use self::messages::{Message, Request, Response, State};
 use self::peers::{HAS_DISK, Peers};
 use self::transfer::Transfer;
@@ -83,6 +86,7 @@ pub(crate) fn forget_cell() -> Changes {
     changes.remove_one(LAST_STOP_ROW);
     events::remove_all(&mut changes);
     caught_up::reset(&mut changes);
+    left_behind::forget(&mut changes);
     changes
 }
 
@@ -161,6 +165,7 @@ pub(crate) struct Handover {
     /// The row of the previous run, until it has been removed from the disk.
     last_stop: Option<LastStop>,
     caught_up: CaughtUp,
+    left_behind: LeftBehind,
     event_rows: EventRows,
     peers: Peers,
     stop: Option<Stop>,
@@ -270,6 +275,15 @@ impl Handover {
         if self.has_disk {
             let is_writing = self.caught_up.update(cx, is_last_step);
             self.write_rows(cx, is_writing);
+            let mut changes = Changes::default();
+            self.left_behind.write(cx, &mut changes);
+            if is_last_step {
+                left_behind::remember(cx, &mut changes);
+            }
+            if !changes.is_empty() {
+                // A disk that refuses this record has no current data either.
+                _ = cx.keep(changes.record());
+            }
         }
     }
 
@@ -423,6 +437,7 @@ impl Layer for Handover {
                     self.last_stop = Some(wire::decode(value).unwrap_or(LastStop { unshared }));
                 }
                 self.caught_up = CaughtUp::restore(cx, &rows, has_replicas);
+                self.left_behind = LeftBehind::restore(cx, &rows);
                 EventRows::restore(&mut cx.cx.saved_events, &rows);
                 self.resume_custody(cx);
             }

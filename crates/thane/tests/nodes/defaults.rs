@@ -167,6 +167,41 @@ async fn a_minority_stays_stale_however_often_it_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_seed_that_has_left_is_stale_until_it_meets_its_cluster_again() {
+    let net = Network::new(1);
+    let disk = Disk::default();
+    let start = async || {
+        let builder = member(&net, "a").storage(disk.clone());
+        builder.start().await.unwrap()
+    };
+    let a = start().await;
+    let b = member(&net, "b").storage(Disk::default());
+    let b = b.start().await.unwrap();
+    sleep(MINUTE).await;
+    a.leave().await.unwrap();
+    a.shutdown().await;
+    net.partition(["a"], ["b"]);
+    for _run in 0..2 {
+        let a = start().await;
+        sleep(MINUTE).await;
+        assert_eq!(freshness(&a), ["stale"; 3]);
+        a.shutdown().await;
+    }
+
+    net.heal();
+    let a = start().await;
+    a.join(["b"]).await.unwrap();
+    sleep(MINUTE).await;
+    assert_eq!(freshness(&a), ["current"; 3]);
+    b.leave().await.unwrap();
+    sleep(MINUTE).await;
+    a.abort().await;
+    let a = start().await;
+    sleep(MINUTE).await;
+    assert_eq!(freshness(&a), ["current"; 3]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_subscription_from_now_starts_at_the_call() {
     let net = Network::new(1);
     let a = member(&net, "a").start().await.unwrap();

@@ -470,10 +470,12 @@ impl Judge {
             search.missing_former.insert(cx.number);
             return;
         }
-        search.missing_former.remove(&cx.number);
         if !self.has_ever_matched {
             // From now on, this node sees its members fail.
             search.former.clear();
+        }
+        if search.missing_former.remove(&cx.number) {
+            save_soon(cx);
         }
     }
 
@@ -481,13 +483,15 @@ impl Judge {
         self.voters.clone().unwrap_or_else(|| voters(cx))
     }
 
-    /// Whether the cluster has voters, or this node is configured with some, and no quorum is alive.
+    /// Whether the cluster has voters, or this node is configured with some, and one is missing. A
+    /// majority is not enough, because it may have lost its disks.
     fn misses_voters(&self, cx: &mut LayerContext<'_>) -> bool {
         let mut voters = self.known_voters(cx);
         if voters.is_empty() {
             voters.clone_from(&cx.cx.log.expected_voters);
         }
-        !voters.is_empty() && Quorum::among(&voters, cx, |_| false) != Quorum::Alive
+        let is_present = |name: &String| cx.is_live(name) && !cx.cx.is_outdated(name);
+        !voters.iter().all(is_present)
     }
 
     /// Whether the settings or the previous run show that there should be other members.
@@ -497,7 +501,7 @@ impl Judge {
     }
 
     /// Whether a newcomer knows that the data is elsewhere: behind its seeds, with a majority that it
-    /// cannot reach, or with a quorum of voters.
+    /// cannot reach, or with a voter.
     fn awaits_others(&self, cx: &mut LayerContext<'_>, reach: Reach) -> bool {
         // One of the seeds has to begin a new cluster, even if the others start much later.
         let misses_seeds = has_unanswered_seeds(cx) && !cx.cx.search.is_seed;
@@ -593,10 +597,14 @@ fn has_unanswered_seeds(cx: &LayerContext<'_>) -> bool {
 
 fn remember_catching_up(cx: &mut LayerContext<'_>) {
     if cx.cx.search.caught_up.insert(cx.number) {
-        cx.call(HANDOVER_LAYER, |_, cx| {
-            cx.set_timer(SAVE_TIMER, Duration::ZERO)
-        });
+        save_soon(cx);
     }
+}
+
+fn save_soon(cx: &mut LayerContext<'_>) {
+    cx.call(HANDOVER_LAYER, |_, cx| {
+        cx.set_timer(SAVE_TIMER, Duration::ZERO)
+    });
 }
 
 fn is_searching(cx: &LayerContext<'_>, judged: Judged) -> bool {

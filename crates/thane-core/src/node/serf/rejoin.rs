@@ -102,7 +102,8 @@ impl Node {
             .iter()
             .map(|peer| (Arc::clone(&peer.name), peer.addr));
         self.rejoin.earlier = earlier.collect_map();
-        self.cx.search.former = self.rejoin.previous_run_names().cloned().collect_set();
+        let former = self.rejoin.previous_run_names().cloned();
+        self.cx.search.former.extend(former);
         self.cx.has_cluster |= !self.rejoin.known.is_empty();
         self.rejoin.shuffle_known(&mut self.cx);
         self.rejoin_step();

@@ -236,7 +236,7 @@ fn a_member_without_the_store_does_not_replace_the_seeds_of_a_newcomer() {
 }
 
 #[test]
-fn newcomers_that_are_configured_with_voters_wait_for_a_quorum() {
+fn newcomers_that_are_configured_with_voters_wait_for_all_of_them() {
     let mut world: World = World::new(0, Quality::good());
     let voter = |world: &mut World, name: &str| {
         let host = newcomer(world, name);
@@ -256,18 +256,22 @@ fn newcomers_that_are_configured_with_voters_wait_for_a_quorum() {
 
     let b = voter(&mut world, "b");
     join(&mut world, b, &[a]);
+    assert!(is_never_current(&mut world, &[a, b, member]));
+
+    let c = voter(&mut world, "c");
+    join(&mut world, c, &[a]);
     world.run_for(Duration::from_secs(2));
-    assert!(all_current(&world, &[a, b, member]));
+    assert!(all_current(&world, &[a, b, c, member]));
 }
 
 #[test]
-fn a_voter_without_other_seeds_waits_for_a_quorum() {
+fn a_voter_without_other_seeds_waits_for_the_other_voters() {
     for is_own_seed in [false, true] {
         let mut world: World = World::new(0, Quality::good());
         let config = Config::lan("a", world.next_addr());
         let a = world.add_host(Config { kv: true, ..config });
         world.start(a);
-        let voters = LogCommand::ExpectVoters(["a", "b", "c"].map(str::to_owned).into());
+        let voters = LogCommand::ExpectVoters(["a", "b"].map(str::to_owned).into());
         world.command(a, |node, now| node.handle(now, Input::Log(voters)));
         if is_own_seed {
             expect_join(&mut world, a);
