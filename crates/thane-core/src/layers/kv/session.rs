@@ -691,7 +691,9 @@ impl Replica {
                 let lacks_most = count > SENT_KEYS_MAX && theirs.len() <= LISTED_MAX;
                 let is_long = refs(contents, *span).take(DOTS_MAX + 1).count() > DOTS_MAX;
                 let has_sliced_key = is_long && contents.within(span.hashes()).any(is_sliced);
-                if (lacks_most || is_long) && !span.is_smallest() || has_sliced_key {
+                // Hashes of smaller ranges cost less than a long list of writes.
+                let should_split = (lacks_most || is_long) && !span.is_smallest();
+                if should_split || has_sliced_key {
                     return steps.push_back(Step::Descend(*span));
                 }
                 self.exchange_missing(refs(contents, *span), theirs, steps);

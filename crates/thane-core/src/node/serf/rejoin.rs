@@ -164,12 +164,10 @@ impl Node {
         // So must those that it is cut off from, or another restart would make it current.
         let search = &self.cx.search;
         let known = alive.iter().map(|peer| &peer.name).collect_set();
-        let is_missed = |name: &Arc<str>| {
-            !search.missing_former.is_empty()
-                && search.former.contains(name)
-                && !self.cx.is_listed(name)
-                && !known.contains(name)
-        };
+        let is_cut_off = !search.missing_former.is_empty();
+        let is_recorded = |name: &Arc<str>| self.cx.is_listed(name) || known.contains(name);
+        let is_missed =
+            |name: &Arc<str>| is_cut_off && search.former.contains(name) && !is_recorded(name);
         let missed = self
             .rejoin
             .earlier

@@ -56,7 +56,8 @@ impl Call<'_> {
         let has_credentials = Url::parse(self.url).is_ok_and(|url| url.credentials().is_some());
         let mut names = self.header.keys();
         let has_own_header = names.any(|name| !is_one_of(name, &PUBLIC_HEADERS));
-        has_credentials || has_own_header || self.url.contains('?') || !self.body.is_empty()
+        let has_secret_url = has_credentials || self.url.contains('?');
+        has_secret_url || has_own_header || !self.body.is_empty()
     }
 }
 
