@@ -49,6 +49,7 @@ const REJOIN_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct Opened {
     path: PathBuf,
     file: File,
+    is_writable: bool,
     log: SnapshotLog,
     /// The length of the file, which ends with a complete line.
     bytes: u64,
@@ -61,10 +62,9 @@ pub(crate) struct Opened {
 /// A truncated last line is removed. If the file is missing but an interrupted compaction left its
 /// replacement behind, the replacement is used.
 pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, StartError> {
-    let mut options = OpenOptions::new();
-    options.read(true).append(true).create(true);
-    files::set_mode(&mut options, 0o644);
-    open_with(path, rejoin_after_leave, &options)
+    let mut opened = open_with(path, rejoin_after_leave, &appending())?;
+    opened.is_writable = true;
+    Ok(opened)
 }
 
 /// Like [`open`], for a file that cannot be written. It still tells the node which members it misses.
@@ -73,6 +73,13 @@ pub(crate) fn open_read_only(
     rejoin_after_leave: bool,
 ) -> Result<Opened, StartError> {
     open_with(path, rejoin_after_leave, OpenOptions::new().read(true))
+}
+
+fn appending() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.read(true).append(true).create(true);
+    files::set_mode(&mut options, 0o644);
+    options
 }
 
 #[expect(
@@ -135,11 +142,13 @@ fn open_with(
     }
     let bytes = found.whole_bytes as u64;
     if bytes < size {
-        file.set_len(bytes).map_err(|error| failed(&error))?;
+        // If the file is read-only, the first append tries again.
+        _ = file.set_len(bytes);
     }
     Ok(Opened {
         path: target,
         file,
+        is_writable: false,
         log: found.log,
         bytes,
         claim,
@@ -183,6 +192,7 @@ impl Opened {
         let writer = Writer {
             path: self.path,
             file: self.file,
+            is_writable: self.is_writable,
             log: self.log,
             bytes: self.bytes,
             backoff: Backoff::new(FLUSH_INTERVAL, RETRY_MAX),
@@ -373,6 +383,7 @@ type Measured = Arc<Mutex<Option<Measurements>>>;
 struct Writer {
     path: PathBuf,
     file: File,
+    is_writable: bool,
     log: SnapshotLog,
     /// The length of the file, excluding the remains of a failed write.
     bytes: u64,
@@ -472,6 +483,10 @@ impl Writer {
 
     fn append(&mut self) -> io::Result<()> {
         let begun = Instant::now();
+        if !self.is_writable {
+            self.file = appending().open(&self.path)?;
+            self.is_writable = true;
+        }
         let length = self.file.metadata()?.len();
         if length > self.bytes {
             // Remove the remains of a failed write, so that they do not corrupt the next line.

@@ -226,6 +226,7 @@ async fn unwritten_data_is_kept_until_the_disk_has_space() {
     let opened = open(path.clone(), false).unwrap();
     let full = OpenOptions::new().append(true).open("/dev/full").unwrap();
     let mut writer = Writer {
+        is_writable: true,
         path: path.clone(),
         file: full,
         log: opened.log,
@@ -681,4 +682,18 @@ mod killed {
         println!("{last} steps, {compacted} compactions seen");
         assert!(compacted > 0, "no compaction was observed");
     }
+}
+
+#[tokio::test]
+async fn a_file_that_was_read_only_at_the_start_is_written_once_that_is_possible() {
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
+    fs::write(&path, "alive: a 127.0.0.1:7946\nalive: trunc").unwrap();
+    let opened = open_read_only(path.clone(), false).unwrap();
+    assert_eq!(opened.restored("own").alive.len(), 1);
+
+    let mut writer = opened.start().unwrap();
+    writer.hand_over(alive("b"));
+    writer.finish().await;
+    assert_eq!(names(&path), ["a".into(), "b".into()]);
 }
