@@ -107,7 +107,7 @@ pub enum CallError {
     #[error("{0} is overloaded at the moment")]
     Busy(String),
     /// The other member does not provide this service, or has not started it yet.
-    #[error("{0} does not handle this kind of call")]
+    #[error("{0} is still starting, or does not handle this kind of call")]
     NoService(String),
     /// The connection closed or the call timed out. The request may have been delivered.
     #[error("{0} did not respond")]
