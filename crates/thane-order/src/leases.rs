@@ -5,7 +5,8 @@
 //! successor does not know of those extensions, and therefore restarts all leases. If leaders changed
 //! often, no lease would ever end. A leader therefore *marks* a session that is overdue: it tells the
 //! other voters how much of the lease is left, and from then on renews that session only through the
-//! log. A mark holds for the next leader in the log, unless the log also has a later renewal.
+//! log. A mark holds for the next leader in the log, unless the log also has a later renewal. While
+//! leaders last less than a session's lease, each of them marks it immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +29,9 @@ const RETRY_GRACE: Duration = Duration::from_secs(2);
 const FIRST_MARK_SHARE: u32 = 2;
 /// It is marked again whenever this share (1/n) has passed, which limits what an election adds.
 const MARK_STEP_SHARE: u32 = 8;
+/// It is also marked again whenever this share (1/n) of a tenure has passed, so that most of a short
+/// tenure counts toward a long lease.
+const TENURE_STEP_SHARE: u32 = 4;
 /// How long a failed member keeps its sessions. Gossip declares a failure within a second or two,
 /// but an agent restart or a live migration takes longer.
 const FAILED_GRACE: Duration = Duration::from_secs(8);
@@ -71,6 +75,33 @@ struct Timer {
     deadline: Instant,
     /// The time that was left at this leader's last mark, or zero if it has proposed the expiry.
     marked: Option<Duration>,
+    /// Whether to mark the session however much of its lease is left.
+    is_overdue: bool,
+}
+
+/// The latest changes of the leader, as this voter has seen them.
+#[derive(Debug, Default)]
+struct Elections {
+    /// The leader before the current one.
+    previous: Option<LeaderId>,
+    /// When the current one has replaced it.
+    latest: Option<Instant>,
+    /// How long it had led, if this voter has seen its whole tenure.
+    last_tenure: Option<Duration>,
+}
+
+impl Elections {
+    fn note(&mut self, previous: Option<LeaderId>, now: Instant) {
+        if previous > self.previous {
+            self.previous = previous;
+            self.last_tenure = self.latest.replace(now).map(|began| now - began);
+        }
+    }
+
+    /// Returns how long a leader can be expected to last, or `None` if there was at most one change.
+    fn expected_tenure(&self, now: Instant) -> Option<Duration> {
+        Some(self.last_tenure?.max(now - self.latest?))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -86,6 +117,7 @@ pub(crate) struct Leases {
     delays: BTreeMap<Arc<str>, (u64, Instant)>,
     /// When each member with a session was first seen to be absent.
     absent: BTreeMap<String, Instant>,
+    elections: Elections,
     looked: Option<Instant>,
     is_interrupted: bool,
 }
@@ -121,6 +153,11 @@ impl Leases {
         }
     }
 
+    /// Records the leader before the current one. Every voter must call this several times per second.
+    pub(crate) fn note_previous_leader(&mut self, previous: Option<LeaderId>, now: Instant) {
+        self.elections.note(previous, now);
+    }
+
     /// Starts the timers of a new leader. Returns false if this voter has had a later tenure.
     fn enter(&mut self, store: &ConsistentStore, tenure: Tenure, now: Instant) -> bool {
         if Some(tenure.leader) > self.leader {
@@ -132,6 +169,8 @@ impl Leases {
             if self.marked_by == tenure.previous {
                 self.inherit_marks(store, now);
             }
+            self.elections.note(tenure.previous, now);
+            self.mark_long_leases(store, now);
         }
         Some(tenure.leader) == self.leader
     }
@@ -144,9 +183,21 @@ impl Leases {
                     renewed: mark.renewed,
                     deadline: now + left,
                     marked: None,
+                    is_overdue: true,
                 };
                 self.sessions.insert(*id, timer);
             }
+        }
+    }
+
+    /// Makes the sessions overdue whose leases exceed the last tenure, because this leader may not last
+    /// until their first regular mark either.
+    fn mark_long_leases(&mut self, store: &ConsistentStore, now: Instant) {
+        let Some(tenure) = self.elections.last_tenure else {
+            return;
+        };
+        for (id, session) in store.sessions().filter(|(_, it)| lease_of(it) > tenure) {
+            self.timer(id, session, now).is_overdue = true;
         }
     }
 
@@ -156,6 +207,7 @@ impl Leases {
             renewed: session.renewed,
             deadline: now + lease_of(session),
             marked: None,
+            is_overdue: false,
         };
         let timer = self.sessions.entry(id).or_insert(restarted);
         if timer.renewed != session.renewed {
@@ -178,6 +230,7 @@ impl Leases {
         let timer = self.timer(id, session, now);
         if timer.marked.is_none() {
             timer.deadline = now + lease_of(session);
+            timer.is_overdue = false;
         }
         timer.marked.is_none()
     }
@@ -209,9 +262,11 @@ impl Leases {
             self.resume(store, looked, now);
         }
         self.sessions.retain(|id, _| store.session(*id).is_some());
+        let expected = self.elections.expected_tenure(now);
+        let step_max = expected.map_or(Duration::MAX, |tenure| tenure / TENURE_STEP_SHARE);
         for (id, session) in store.sessions().filter(|(_, session)| session.lease_ms > 0) {
             self.timer(id, session, now)
-                .review(id, session, now, &mut due);
+                .review(id, session, step_max, now, &mut due);
         }
         if !due.marks.is_empty() {
             self.note_marks(store, tenure.leader, &due.marks, now);
@@ -267,12 +322,19 @@ impl Leases {
 }
 
 impl Timer {
-    fn review(&mut self, id: SessionId, session: &Session, now: Instant, due: &mut Due) {
+    fn review(
+        &mut self,
+        id: SessionId,
+        session: &Session,
+        step_max: Duration,
+        now: Instant,
+        due: &mut Due,
+    ) {
         let lease = lease_of(session);
         let left = self.deadline - now;
         let is_mark_due = match self.marked {
-            None => left < lease / FIRST_MARK_SHARE,
-            Some(marked) => left + lease / MARK_STEP_SHARE < marked,
+            None => self.is_overdue || left < lease / FIRST_MARK_SHARE,
+            Some(marked) => left + step_max.min(lease / MARK_STEP_SHARE) < marked,
         };
         if now > self.deadline {
             self.marked = Some(Duration::ZERO);

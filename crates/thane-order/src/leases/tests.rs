@@ -66,6 +66,7 @@ impl Voters {
             let leader = self.leader();
             let due = self.leases[leader].due(&self.store, self.tenure, self.now);
             let follower = &mut self.leases[1 - leader];
+            follower.note_previous_leader(self.tenure.previous, self.now);
             if !due.marks.is_empty() {
                 follower.note_marks(&self.store, self.tenure.leader, &due.marks, self.now);
             }
@@ -118,6 +119,37 @@ fn a_lease_ends_although_the_leader_keeps_changing() {
         }
     }
     panic!("the session has not expired");
+}
+
+#[test]
+fn a_lease_ends_although_no_leader_lasts_for_half_of_it() {
+    for tenure in [4 * SECOND, 8 * SECOND] {
+        let mut voters = Voters::new();
+        let began = voters.now;
+        let has_expired = (1..30).any(|election| {
+            voters.now += SECOND;
+            voters.elect(election % 2);
+            voters.run(tenure).is_some()
+        });
+        let lasted = voters.now - began;
+        assert!(has_expired, "{tenure:?}");
+        assert!(
+            (LEASE..3 * LEASE).contains(&lasted),
+            "{tenure:?}: {lasted:?}"
+        );
+    }
+}
+
+#[test]
+fn a_single_election_sends_no_renewal_through_the_log() {
+    let mut voters = Voters::new();
+    for election in 1..4 {
+        for _ in 0..3 {
+            assert_eq!(voters.run(LEASE * 2 / 5), None);
+            assert!(voters.extend(), "{election}");
+        }
+        voters.elect(election % 2);
+    }
 }
 
 #[test]

@@ -31,6 +31,8 @@ impl<M: Member> RaftGroup<M> {
             if replica.revision() == 0 {
                 continue;
             }
+            let previous = *lock(&self.shared.previous_leader);
+            lock(&self.leases).note_previous_leader(previous, Instant::now());
             let delays =
                 replica.read(|store| lock(&self.leases).ended_delays(store, Instant::now()));
             let can_renew = self.cannot_lead().is_none() && self.cannot_decide().is_none();
