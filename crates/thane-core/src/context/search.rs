@@ -25,6 +25,12 @@ pub(crate) struct Search {
     pub(crate) former: BTreeSet<Arc<str>>,
     /// The layers whose replicas are stale until then.
     pub(crate) missing_former: BTreeSet<u8>,
+    /// The members of the previous run that have come back without their data.
+    #[cfg_attr(
+        not(feature = "layers"),
+        expect(dead_code, reason = "only layers have replicas")
+    )]
+    pub(crate) emptied: BTreeSet<Arc<str>>,
     /// The layers whose replicas have caught up, in this run or with the same data directory.
     #[cfg_attr(
         not(feature = "layers"),

@@ -17,7 +17,7 @@ mod schedule;
 
 pub(crate) use self::comparisons::{Comparisons, Incoming, respond};
 pub(crate) use self::custody::{Custodian, Custody, Durability, HANDOVER_LAYER, Mark, SAVE_TIMER};
-pub(crate) use self::freshness::{Behind, Judge, Judged, PeerState, Published, Verdict};
+pub(crate) use self::freshness::{Behind, Judge, Judged, PeerState, Published, Verdict, Wait};
 pub use self::journal::OnDisk;
 pub(crate) use self::journal::{Journal, Notices, RECORD_BYTES_MAX, VERSION_ROW};
 pub(crate) use self::majority::{

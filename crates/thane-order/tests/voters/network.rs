@@ -144,6 +144,43 @@ async fn a_wiped_voter_returns_although_a_power_cut_has_lost_its_admission() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn wiped_voters_do_not_make_a_restarted_member_current() {
+    const MINUTE: Duration = Duration::from_secs(60);
+    let net = Network::new(7);
+    let snapshots = tempfile::tempdir().unwrap();
+    let start_member = async || {
+        let builder = Node::builder().name("m").test_network(&net).seeds(VOTERS);
+        let builder = builder.kv(true).snapshot_path(snapshots.path().join("m"));
+        let order = Order::voters(VOTERS).data_dir(net.data_dir("m"));
+        order.start_node(builder).await.unwrap()
+    };
+    let [_a, _b, c] = start_all(&net).await;
+    let (member, _order) = start_member().await;
+    sleep(MINUTE).await;
+    member.shutdown().await;
+    c.node.kv().put("color", "blue").await.unwrap();
+    for name in ["a", "b"] {
+        net.crash(name).await;
+        std::fs::remove_dir_all(net.data_dir(name)).unwrap();
+    }
+
+    net.partition(["a", "b", "m"], ["c"]);
+    let (a, b) = (start(&net, "a").await, start(&net, "b").await);
+    let (member, _order) = start_member().await;
+    sleep(2 * MINUTE).await;
+    let side = [&member, &a.node, &b.node];
+    let freshness = side.map(|node| node.kv().freshness().name());
+    assert_eq!(freshness, ["stale", "loading", "loading"]);
+
+    net.heal();
+    sleep(3 * MINUTE).await;
+    for node in side {
+        assert_eq!(node.kv().freshness().name(), "current", "{}", node.name());
+        assert!(node.kv().get("color").is_some(), "{}", node.name());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_leader_moves_to_the_majority_of_a_partition() {
     let net = Network::new(7);
     let [a, b, _c] = start_all(&net).await;

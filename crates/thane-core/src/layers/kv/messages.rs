@@ -14,7 +14,7 @@ use super::packed_counter::Subtotal;
 use super::slices::{RangeHash, Slice, Writers};
 use super::version_vector::{self, Gapless};
 use super::write::{Dot, Write};
-use crate::layers::replication::{self, Behind, MessagePart};
+use crate::layers::replication::{self, Behind, MessagePart, Wait};
 use crate::migrate::v0_1_1::{Branches, Period, Stamp};
 use crate::util::interval_set::IntervalSet;
 use crate::util::packed_table::{FANOUT, PackedRows};
@@ -92,10 +92,7 @@ pub(crate) enum Part {
     },
     /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from
     /// other members.
-    Behind {
-        has_own_data: bool,
-        is_waiting: bool,
-    },
+    Behind { has_own_data: bool, wait: Wait },
     /// The sender's [horizons](crate::migrate::v0_1_1). Only Thane 0.1.1 reads `now`.
     Timeline { now: Stamp, branches: Branches },
     /// The stamps and periods of the writes in the preceding part. Decoding moves them into those
@@ -195,7 +192,7 @@ wire! {
         17 Differ(digests),
         18 Fingerprints { writer, fingerprints: Flat<2> },
         19 Known { writer, fingerprints: Flat<2> },
-        20 Behind { has_own_data, is_waiting: Last },
+        20 Behind { has_own_data, wait: Last },
         21 Timeline { now, branches: Flat<2> },
         23 Stamps(stamps: Flat<2>),
         25 KeyCount(keys),
@@ -238,16 +235,8 @@ impl Part {
 }
 
 impl From<Behind> for Part {
-    fn from(
-        Behind {
-            has_own_data,
-            is_waiting,
-        }: Behind,
-    ) -> Self {
-        Self::Behind {
-            has_own_data,
-            is_waiting,
-        }
+    fn from(Behind { has_own_data, wait }: Behind) -> Self {
+        Self::Behind { has_own_data, wait }
     }
 }
 
@@ -256,15 +245,8 @@ impl MessagePart for Part {
         ("kv_turn", "dropped a malformed store message from a member");
 
     fn as_behind(&self) -> Option<Behind> {
-        if let Self::Behind {
-            has_own_data,
-            is_waiting,
-        } = *self
-        {
-            Some(Behind {
-                has_own_data,
-                is_waiting,
-            })
+        if let Self::Behind { has_own_data, wait } = *self {
+            Some(Behind { has_own_data, wait })
         } else {
             None
         }
@@ -502,7 +484,7 @@ mod tests {
             change(Some(write.clone()), &[], &[]),
             Part::Behind {
                 has_own_data: true,
-                is_waiting: false,
+                wait: Wait::None,
             },
             change(None, &[dot, dot], &[]),
             change(None, &[dot, dot], &[0, u32::MAX]),

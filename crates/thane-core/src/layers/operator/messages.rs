@@ -7,6 +7,7 @@ use thane_wire::wire::{Byte, Form as _, Last, Most, Plain, Reader, Wire, Writer,
 
 use super::contents::BUCKETS;
 use super::limits::{PAGE_RECORDS_MAX, RECORDS_MAX};
+use crate::layers::replication::Wait;
 use crate::trust::record::{Fingerprint, Record};
 
 const OFFERED_MAX: usize = RECORDS_MAX as usize;
@@ -33,8 +34,7 @@ pub(super) struct Summary {
     pub(super) behind: Option<bool>,
     /// Replaces `digest`. Only 0.1.4 sends it, after it has met a member of 0.1.1.
     pub(super) current: Option<Fingerprint>,
-    /// See [`Behind::is_waiting`](crate::layers::replication::Behind::is_waiting).
-    pub(super) is_waiting: bool,
+    pub(super) wait: Wait,
 }
 
 /// The last two fields are omitted as far as they are unset.
@@ -43,10 +43,10 @@ impl Wire for Summary {
         self.member.write(w);
         self.digest.write(w);
         self.behind.write(w);
-        if self.current.is_some() || self.is_waiting {
+        if self.current.is_some() || self.wait != Wait::None {
             self.current.write(w);
         }
-        Last::<Plain>::write(&self.is_waiting, w);
+        Last::<Plain>::write(&self.wait, w);
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
@@ -55,7 +55,7 @@ impl Wire for Summary {
             digest: Wire::read(r, "digest")?,
             behind: Wire::read(r, "behind")?,
             current: Last::<Plain>::read(r, "current")?,
-            is_waiting: Last::<Plain>::read(r, "is_waiting")?,
+            wait: Last::<Plain>::read(r, "wait")?,
         })
     }
 }

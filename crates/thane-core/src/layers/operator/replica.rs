@@ -360,7 +360,7 @@ impl Replica {
             digest: self.view.read().digest(),
             behind: report.map(|it| it.has_own_data),
             current: None,
-            is_waiting: report.is_some_and(|it| it.is_waiting),
+            wait: report.map_or_default(|it| it.wait),
         }
     }
 
@@ -381,7 +381,7 @@ impl Replica {
     fn matches(&mut self, summary: &Summary) -> bool {
         let report = summary.behind.map(|has_own_data| Behind {
             has_own_data,
-            is_waiting: summary.is_waiting,
+            wait: summary.wait,
         });
         let state = self.judge.peer_state(&summary.member, report);
         let is_same = self.view.read().digest() == summary.current.unwrap_or(summary.digest);

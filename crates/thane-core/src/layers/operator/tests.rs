@@ -322,7 +322,7 @@ fn the_first_format_is_unchanged() {
         digest: [7; 16],
         behind: Some(true),
         current: None,
-        is_waiting: false,
+        wait: crate::layers::replication::Wait::None,
     };
     let encoded = [
         signed.as_bytes().to_vec(),

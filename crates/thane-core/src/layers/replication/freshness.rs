@@ -28,7 +28,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::majority::{Quorum, has_majority_with, lost_together, misses_former_members, voters};
+use thane_wire::wire::wire;
+
+use super::majority::{
+    Quorum, has_majority_with, lost_together, misses_former_members, misses_former_voter, voters,
+};
 use super::{HANDOVER_LAYER, SAVE_TIMER};
 use crate::api::event::Event;
 use crate::api::freshness::Freshness;
@@ -135,9 +139,23 @@ pub(crate) enum PeerState {
 pub(crate) struct Behind {
     /// Whether it may have data that no other replica has.
     pub(crate) has_own_data: bool,
-    /// Whether it knows that the data is with members that it cannot reach. A replica that has never
-    /// caught up must not conclude from this one that nothing is missing.
-    pub(crate) is_waiting: bool,
+    pub(crate) wait: Wait,
+}
+
+/// Whether a replica knows that the data is with members that it cannot reach. One that has never
+/// caught up must not conclude from a waiting replica that nothing is missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Wait {
+    #[default]
+    None,
+    /// It is on the losing side of what may be a partition.
+    CutOff,
+    /// It has never caught up.
+    Empty,
+}
+
+wire! {
+    enum Wait { 0 None, 1 CutOff, 2 Empty }
 }
 
 /// The node's connection to the other replicas.
@@ -181,10 +199,12 @@ pub(crate) struct Judge {
     pub(crate) has_settled_losses: bool,
     /// The peers that were behind, and had nothing that this replica is missing.
     exhausted: BTreeSet<Arc<str>>,
-    /// See [`Behind::is_waiting`].
+    /// See [`Wait`].
     is_waiting: bool,
     /// The peers that have last reported the same, if this replica has never caught up.
     waiting_peers: BTreeSet<Arc<str>>,
+    /// The peers that have reported [`Wait::Empty`] since the last decision.
+    empty_peers: BTreeSet<Arc<str>>,
     /// The time since which this replica has had live peers but has received no data from them.
     waiting_since: Option<Time>,
     is_copying: bool,
@@ -296,22 +316,20 @@ impl Judge {
         let has_own_data = self.has_own_data || self.has_loaded;
         let is_current =
             self.verdict == Verdict::Current || self.has_loaded && self.has_settled_losses;
-        (!is_current || self.is_incomplete).then_some(Behind {
-            has_own_data,
-            is_waiting: self.is_waiting,
-        })
+        let wait = match (self.is_waiting, self.has_ever_loaded) {
+            (false, _) => Wait::None,
+            (true, true) => Wait::CutOff,
+            (true, false) => Wait::Empty,
+        };
+        (!is_current || self.is_incomplete).then_some(Behind { has_own_data, wait })
     }
 
     /// Returns the state of a peer whose message carried `report`.
     pub(crate) fn peer_state(&mut self, peer: &str, report: Option<Behind>) -> PeerState {
-        let Some(Behind {
-            has_own_data,
-            is_waiting,
-        }) = report
-        else {
+        let Some(Behind { has_own_data, wait }) = report else {
             return PeerState::Current;
         };
-        self.note_waiting(peer, is_waiting);
+        self.note_wait(peer, wait);
         if !has_own_data {
             // The peer has no data that other replicas lack. A seed must not wait for a newcomer to
             // finish its copy.
@@ -320,9 +338,12 @@ impl Judge {
         PeerState::Behind
     }
 
-    /// Records whether a peer that is behind [waits](Behind::is_waiting) for other members.
-    pub(crate) fn note_waiting(&mut self, peer: &str, is_waiting: bool) {
-        if !is_waiting || self.has_ever_loaded {
+    /// Records whether a peer that is behind waits for other members.
+    pub(crate) fn note_wait(&mut self, peer: &str, wait: Wait) {
+        if wait == Wait::Empty && self.empty_peers.len() < PEERS_MAX {
+            self.empty_peers.insert(peer.into());
+        }
+        if wait == Wait::None || self.has_ever_loaded {
             self.waiting_peers.remove(peer);
         } else if self.waiting_peers.len() < PEERS_MAX {
             self.waiting_peers.insert(peer.into());
@@ -384,6 +405,9 @@ impl Judge {
             self.waiting_since = None;
         }
         self.decide(now, reach, has_caught_up);
+        if has_caught_up {
+            self.review_former_members(cx);
+        }
         if before == Verdict::Current && self.verdict == Verdict::StaleSince(now) {
             // Noticing a partition takes seconds, which count toward the age.
             self.verdict = Verdict::StaleSince(cx.cx.silent_since());
@@ -460,19 +484,29 @@ impl Judge {
 
     /// Notes whether this replica misses most members of the previous run. A current peer makes up for
     /// them.
-    fn review_former_members(&self, cx: &mut LayerContext<'_>) {
-        let misses_them = !self.has_ever_matched && {
-            let voters = self.known_voters(cx);
-            misses_former_members(cx, &voters)
-        };
+    fn review_former_members(&mut self, cx: &mut LayerContext<'_>) {
         let search = &mut cx.cx.search;
-        if misses_them {
+        let empty = mem::take(&mut self.empty_peers).into_iter();
+        let emptied = empty.filter(|name| search.former.contains(name));
+        search.emptied.extend(emptied);
+        let voters = if search.former.is_empty() {
+            Vec::new()
+        } else {
+            self.known_voters(cx)
+        };
+        let misses_them = misses_former_members(cx, &voters);
+        // Only the comparisons show whether the other voters have kept their data.
+        let awaits_reports =
+            !self.has_loaded && cx.peers().next().is_some() && misses_former_voter(cx, &voters);
+        let search = &mut cx.cx.search;
+        if misses_them && !self.has_ever_matched {
             search.missing_former.insert(cx.number);
             return;
         }
-        if !self.has_ever_matched {
+        if !misses_them && !awaits_reports {
             // From now on, this node sees its members fail.
             search.former.clear();
+            search.emptied.clear();
         }
         if search.missing_former.remove(&cx.number) {
             save_soon(cx);

@@ -108,19 +108,33 @@ pub(super) fn has_majority_with(
 }
 
 /// Whether this node has restarted on the losing side of what may be a partition. New members do not
-/// make up for the missing ones, because they have none of their data.
+/// make up for the missing ones, because they have none of their data. Nor do voters with new disks make
+/// up for a missing voter.
 pub(crate) fn misses_former_members(cx: &LayerContext<'_>, voters: &[String]) -> bool {
     let former = &cx.cx.search.former;
     // By then, a node that had kept running would have forgotten them too.
     if former.is_empty() || cx.now().since_start() >= cx.config().reconnect_timeout {
         return false;
     }
-    let is_lost = |name: &str| former.contains(name) && is_missing(cx, name);
+    let misses_voter = misses_former_voter(cx, voters);
+    let is_lost = |name: &str| {
+        let is_emptied = misses_voter && cx.cx.search.emptied.contains(name);
+        is_emptied || is_missed(cx, name)
+    };
     match Quorum::among(voters, cx, is_lost) {
         Quorum::Alive => false,
         Quorum::Failed => true,
         Quorum::Nowhere => 2 * missing_former_members(cx).count() > former.len(),
     }
+}
+
+/// Whether one of these voters was a member in the previous run, and has not been found.
+pub(super) fn misses_former_voter(cx: &LayerContext<'_>, voters: &[String]) -> bool {
+    voters.iter().any(|name| is_missed(cx, name))
+}
+
+fn is_missed(cx: &LayerContext<'_>, name: &str) -> bool {
+    cx.cx.search.former.contains(name) && is_missing(cx, name)
 }
 
 /// Returns the members of the previous run that this node has not found.

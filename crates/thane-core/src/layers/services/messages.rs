@@ -7,7 +7,7 @@ use thane_wire::wire::{Flat, Last, Most, wire};
 
 use super::contents::GROUPS;
 use super::owner::{Change, Dot};
-use crate::layers::replication::{self, Behind, MessagePart};
+use crate::layers::replication::{self, Behind, MessagePart, Wait};
 
 pub(crate) type Message = replication::Message<Part>;
 
@@ -66,10 +66,7 @@ pub(crate) enum Part {
     Record { owner: Arc<str>, change: Change },
     // ---- in comparisons of any kind ----
     /// The sender is loading or stale, so a matching digest proves nothing.
-    Behind {
-        has_own_data: bool,
-        is_waiting: bool,
-    },
+    Behind { has_own_data: bool, wait: Wait },
 }
 
 wire! {
@@ -88,21 +85,13 @@ wire! {
         12 Later(owner),
         13 Want { owner, dots: Flat<2> },
         14 Record { owner, change },
-        15 Behind { has_own_data, is_waiting: Last }
+        15 Behind { has_own_data, wait: Last }
     }
 }
 
 impl From<Behind> for Part {
-    fn from(
-        Behind {
-            has_own_data,
-            is_waiting,
-        }: Behind,
-    ) -> Self {
-        Self::Behind {
-            has_own_data,
-            is_waiting,
-        }
+    fn from(Behind { has_own_data, wait }: Behind) -> Self {
+        Self::Behind { has_own_data, wait }
     }
 }
 
@@ -113,15 +102,8 @@ impl MessagePart for Part {
     );
 
     fn as_behind(&self) -> Option<Behind> {
-        if let Self::Behind {
-            has_own_data,
-            is_waiting,
-        } = *self
-        {
-            Some(Behind {
-                has_own_data,
-                is_waiting,
-            })
+        if let Self::Behind { has_own_data, wait } = *self {
+            Some(Behind { has_own_data, wait })
         } else {
             None
         }
@@ -200,7 +182,7 @@ mod tests {
             },
             Part::Behind {
                 has_own_data: true,
-                is_waiting: false,
+                wait: Wait::None,
             },
         ];
         let mut message = Message::by("ada");

@@ -11,7 +11,7 @@ use super::messages::Part;
 use super::{Topics, timer};
 use crate::api::freshness::Freshness;
 use crate::layer::LayerContext;
-use crate::layers::replication::{Behind, Judge, Judged, PeerState, Published};
+use crate::layers::replication::{Judge, Judged, PeerState, Published, Wait};
 use crate::util::time::Time;
 
 const JUDGED: Judged = Judged {
@@ -108,11 +108,10 @@ impl Topics {
 
     /// The response to a member that has the same digests.
     pub(super) fn confirmation(&self) -> &'static [Part] {
-        match self.judge.report() {
-            Some(Behind {
-                is_waiting: true, ..
-            }) => &[Part::Behind { is_waiting: true }, Part::Same],
-            Some(_behind) => &[Part::Behind { is_waiting: false }, Part::Same],
+        match self.judge.report().map(|behind| behind.wait) {
+            Some(Wait::None) => &[Part::Behind { wait: Wait::None }, Part::Same],
+            Some(Wait::CutOff) => &[Part::Behind { wait: Wait::CutOff }, Part::Same],
+            Some(Wait::Empty) => &[Part::Behind { wait: Wait::Empty }, Part::Same],
             None => &[Part::Same],
         }
     }

@@ -297,9 +297,9 @@ impl Topics {
                     let topic = self.by_id.get(&flow.topic);
                     heads.extend(topic.map(|topic| Part::Head(Head::of(flow, &topic.log))));
                 }
-                Part::Behind { is_waiting } => {
+                Part::Behind { wait } => {
                     state = PeerState::Behind;
-                    self.judge.note_waiting(by, is_waiting);
+                    self.judge.note_wait(by, wait);
                 }
                 Part::Same => {
                     self.discovery.digests_matched(by);

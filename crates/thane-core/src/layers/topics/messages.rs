@@ -17,6 +17,7 @@ use super::limits::{
 };
 use super::log::{KnownMessages, Slice, Stamps};
 use super::registry::Definition;
+use crate::layers::replication::Wait;
 
 /// The hop count that marks a batch that the receiver must not forward.
 pub(crate) const DO_NOT_FORWARD: u32 = 255;
@@ -72,7 +73,7 @@ pub(crate) enum Part {
     },
     /// Precedes [`Part::Same`] if the sender's definitions are not current.
     Behind {
-        is_waiting: bool,
+        wait: Wait,
     },
     Head(Head),
     /// A request for the [`Head`] of a flow.
@@ -136,7 +137,7 @@ wire! {
         5 Same,
         6 Release { hops, header },
         7 Key { verdict, key },
-        8 Behind { is_waiting: Last },
+        8 Behind { wait: Last },
         9 Head(head),
         10 Seek(flow)
     }

@@ -412,7 +412,7 @@ fn the_format_of_checkpoints_is_unchanged() {
         digest: [7; 16],
         behind: None,
         current: Some([8; 16]),
-        is_waiting: false,
+        wait: crate::layers::replication::Wait::None,
     };
     let encoded = [
         signed[0].as_bytes().to_vec(),
