@@ -78,7 +78,7 @@ pub(crate) fn authority(data: &[u8]) {
     if let Ok(answer) = authority::Answer::decode(data) {
         assert_eq!(authority::Answer::decode(&answer.encode()), Ok(answer));
     }
-    thane_order::try_bytes(&bytes);
+    thane_order::internal::try_bytes(&bytes);
 }
 
 pub(crate) fn topics(data: &[u8]) {

@@ -170,11 +170,6 @@ pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
     if !HANDLE_SIGTERM.contains(&name) {
         thane_cli::interrupt::exit_on_sigterm_as_process_1();
     }
-    // `cargo install --git` ignores .cargo/config.toml. Seed the generator now, instead of stalling
-    // the first TLS handshake.
-    if name == "agent" && option_env!("AWS_LC_SYS_NO_JITTER_ENTROPY").is_none() {
-        _ = std::thread::Builder::new().spawn(|| aws_lc_rs::rand::fill(&mut [0]));
-    }
     let mut rest = invocation.rest.to_vec();
     let mut raw_rest = raw_arguments[raw_arguments.len() - rest.len()..].to_vec();
     let command = match command.subcommand(&rest) {

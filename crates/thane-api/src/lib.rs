@@ -24,4 +24,3 @@ pub mod exposure;
 pub mod key_space;
 pub mod places;
 pub mod policy_file;
-pub mod quorum;

@@ -5,12 +5,13 @@ mod directory;
 mod resize;
 mod table;
 
-use std::path::Path;
 
 use thane::ErrorKind;
+use thane::voters::quorum::Outlook;
 use thane_api::client::RpcError;
 use thane_api::documents::order::{MissingVoter, OrderDocument};
-use thane_api::quorum::Outlook;
+use thane_order::Recovery;
+use thane_order::internal::RecoveryRefusal;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output, advise};
 use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, OrderStatus, SessionEntry};
@@ -125,7 +126,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
     } else {
         Err(Failure::Aside(format!(
             "Locks, consistent keys and ordered topics are unavailable on this agent. {}",
-            outlook.remedy(&missing)
+            thane_api::documents::order::remedy(&outlook, &missing)
         )))
     }
 }
@@ -283,6 +284,9 @@ fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
             "-node is required: give the agent's node name.",
         ));
     }
+    let recovery = Recovery::new(folder, name)
+        .force(parsed[FORCE])
+        .rename(parsed[RENAME]);
     if parsed.is_set(ABOVE) {
         let Some(taken) = u64::try_from(parsed[ABOVE])
             .ok()
@@ -292,7 +296,8 @@ fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
                 "-above must be at least 1, and cannot be combined with -look.",
             ));
         };
-        thane_order::begin_anew(Path::new(folder), name, taken)
+        recovery
+            .begin_above(taken)
             .map_err(|problem| Failure::new(format!("Cannot start a new log: {problem}")))?;
         if taken < REVISION_MIN {
             advise(
@@ -307,31 +312,12 @@ fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
              topics trust \"(order)\"\nThen add the other voters: thane voters add MEMBER"
         ))?);
     }
-    if !only_looks
-        && !parsed[RENAME]
-        && let Some(known) =
-            thane_order::voter_name(Path::new(folder)).filter(|known| known != name)
-    {
-        return Err(Failure::new(format!(
-            "Cannot recover: {folder} belongs to voter '{known}', not '{name}'. Use -node={known}, \
-             or add -rename if the agent will run as '{name}' from now on."
-        )));
-    }
-    if !only_looks && !parsed[FORCE] && thane_order::seems_replaced(Path::new(folder)) {
-        return Err(Failure::with_hint(
-            format!(
-                "Cannot recover: since it lost its quorum, '{name}' has met another cluster or a \
-                 member with the same name. If it was replaced, a recovery would give locks two \
-                 holders."
-            ),
-            "If this voter is left over from a rebuild or a drill, move its data directory and \
-             configuration aside. If the other side is unrelated, permanently stopped, or a \
-             recovery that this cluster has refused, add -force.",
-        ));
-    }
-    let thane_order::Recovered { last, .. } =
-        thane_order::recover(Path::new(folder), name, only_looks)
-            .map_err(|problem| Failure::new(format!("Cannot recover: {problem}")))?;
+    let last = if only_looks {
+        recovery.inspect()
+    } else {
+        recovery.run()
+    };
+    let last = last.map_err(|error| failed_recovery(&error, folder, name))?;
     for (group, last) in last.iter().enumerate() {
         let of = if group == 0 {
             String::new()
@@ -347,4 +333,24 @@ fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
         ))?;
     }
     Ok(())
+}
+
+fn failed_recovery(error: &thane::Error, folder: &str, name: &str) -> Failure {
+    match error.downcast_ref() {
+        Some(RecoveryRefusal::OtherName(known)) => Failure::new(format!(
+            "Cannot recover: {folder} belongs to voter '{known}', not '{name}'. Use -node={known}, \
+             or add -rename if the agent will run as '{name}' from now on."
+        )),
+        Some(RecoveryRefusal::SeemsReplaced) => Failure::with_hint(
+            format!(
+                "Cannot recover: since it lost its quorum, '{name}' has met another cluster or a \
+                 member with the same name. If it was replaced, a recovery would give locks two \
+                 holders."
+            ),
+            "If this voter is left over from a rebuild or a drill, move its data directory and \
+             configuration aside. If the other side is unrelated, permanently stopped, or a \
+             recovery that this cluster has refused, add -force.",
+        ),
+        None => Failure::new(format!("Cannot recover: {error}")),
+    }
 }

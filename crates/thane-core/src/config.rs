@@ -148,6 +148,9 @@ pub struct Config {
     /// Whether to persist the keyring after each requested change, before responding to the
     /// request. Default false.
     pub persist_keyring: bool,
+    /// The ID of this run, which the node announces as [`Member::run`](crate::Member::run). Default
+    /// 0, which announces none. The library's builder chooses it at random.
+    pub run: u64,
     /// Whether the cluster votes when another node claims this node's name. This node stops if it
     /// loses. Default true.
     pub name_conflict_resolution: bool,
@@ -240,6 +243,7 @@ impl Config {
             max_queue_depth: 4096,
             min_queue_depth: 0,
             persist_keyring: false,
+            run: 0,
             name_conflict_resolution: true,
             coordinates: true,
             near_first: true,
@@ -512,7 +516,11 @@ impl Config {
             if let Some(cell) = &self.cell {
                 cell.announce(&mut announced);
             }
-            tags::encode(&announced)
+            let mut meta = tags::encode(&announced);
+            if self.run != 0 {
+                tags::append_run(&mut meta, self.run);
+            }
+            meta
         }
     }
 

@@ -115,6 +115,10 @@ pub mod trust;
 mod util;
 pub mod vivaldi;
 
+pub use crate::membership::networks::{
+    NETWORK_NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, announced_tags, shared_network,
+};
+pub use crate::node::side::Rejoining;
 pub use api::coalesce::{
     Coalescable, CoalesceConfig, CoalescedEvent, Coalescer, MemberEventKind, Periods,
 };
@@ -153,9 +157,6 @@ pub use membership::capabilities::OUTDATED_REMEDY;
 pub use membership::cell::{CELL_TAG, CELLS_MAX, Cell, CellError, GATEWAY_TAG};
 pub use membership::detector_rules::{Detector, UnknownDetector};
 pub use membership::interner::Interner;
-pub use membership::networks::{
-    NETWORK_NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, announced_tags, shared_network,
-};
 pub use node::{LineReport, Node, Occupancy, Prune, Replay, StreamFailure};
 #[cfg(feature = "layers")]
 pub use start::startup::{Startup, StartupError};

@@ -9,5 +9,6 @@ pub(crate) mod identity;
 pub(crate) mod interner;
 pub(crate) mod networks;
 pub(crate) mod shared_state;
+pub(crate) mod side;
 pub(crate) mod suspicion;
 pub(crate) mod table;

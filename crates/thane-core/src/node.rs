@@ -37,6 +37,7 @@ mod own_line;
 mod packets;
 mod reconnect_guard;
 mod serf;
+pub(crate) mod side;
 mod streams;
 mod tunnels;
 

@@ -23,7 +23,6 @@ mod listeners;
 mod operator_keys;
 mod own_files;
 mod preflight;
-mod renamed;
 pub mod seeds;
 mod serving;
 mod settings;

@@ -3,6 +3,7 @@
 #[cfg_attr(not(feature = "layers"), path = "builder/without_layers.rs")]
 mod built_in;
 mod own_thread;
+mod renamed;
 #[cfg(feature = "testing")]
 mod test_network;
 
@@ -29,6 +30,9 @@ use crate::node::Node;
 use crate::resolve::Resolver;
 use crate::{addr, advertise, keyring_file, recorder, snapshot};
 
+/// The name of the snapshot in a data directory.
+const SNAPSHOT_IN_DATA_DIR: &str = "members.snapshot";
+
 /// memberlist's timing presets for gossip and failure detection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Profile {
@@ -46,7 +50,7 @@ pub enum Profile {
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), thane::StartError> {
+/// # async fn main() -> Result<(), thane::Error> {
 /// use std::time::Duration;
 ///
 /// let node = thane::Node::builder()
@@ -62,6 +66,10 @@ pub enum Profile {
 /// # }
 /// ```
 #[derive(Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each bool is a separate setting"
+)]
 #[must_use = "a builder does nothing until it is started"]
 pub struct Builder {
     name: Option<String>,
@@ -74,7 +82,6 @@ pub struct Builder {
     keyring: Keyring,
     keyring_file: Option<PathBuf>,
     snapshot_path: Option<PathBuf>,
-    fallback_snapshot_path: Option<PathBuf>,
     rejoin_after_leave: bool,
     record: Option<PathBuf>,
     record_limit: Option<u64>,
@@ -90,6 +97,7 @@ pub struct Builder {
     join_timeout: Option<Duration>,
     /// Whether the first join is known to skip earlier user events.
     skips_earlier_events: bool,
+    hides_run: bool,
     built_in: BuiltIn,
     own_thread: bool,
     host: Host,
@@ -201,19 +209,13 @@ impl Builder {
     /// Persists the live members and the Lamport clocks to this snapshot file, in Serf's format.
     /// After a restart, the node contacts these members until one responds, does not redeliver
     /// events or queries, and immediately refutes claims that it is dead. After a [`Node::leave`],
-    /// it restarts alone. The file is created if it does not exist. Default: none.
+    /// it restarts alone. The file is created if it does not exist. Default: a file in the
+    /// data directory, if the node has one.
     ///
     /// A file that is not a snapshot, or that another node is using, is rejected and left
     /// unchanged. Write failures while the node is running are logged and retried.
     pub fn snapshot_path(mut self, path: impl Into<PathBuf>) -> Self {
         self.snapshot_path = Some(path.into());
-        self
-    }
-
-    /// Sets the snapshot file to use if there is no [`Builder::snapshot_path`]. If this file is
-    /// unusable, the node logs an error and starts without a snapshot. Default: none.
-    pub fn fallback_snapshot_path(mut self, path: impl Into<PathBuf>) -> Self {
-        self.fallback_snapshot_path = Some(path.into());
         self
     }
 
@@ -284,6 +286,13 @@ impl Builder {
         self
     }
 
+    /// Announces no [run](crate::Member::run).
+    #[doc(hidden)]
+    pub fn hide_run(mut self) -> Self {
+        self.hides_run = true;
+        self
+    }
+
     /// Resolves member addresses with these DNS servers instead of the system's. Takes up to 8 IP
     /// addresses, each with a port unless it is 53, such as Consul's `127.0.0.1:8600`. The first
     /// server is queried first, and the rest are fallbacks. Names without a dot (`localhost`) are
@@ -325,7 +334,7 @@ impl Builder {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), thane::StartError> {
+    /// # async fn main() -> Result<(), thane::Error> {
     /// use std::time::Duration;
     /// use thane::{Candidate, Delegate, Member, Node, Veto};
     ///
@@ -438,9 +447,9 @@ impl Builder {
     /// Dropping the future releases all resources.
     ///
     /// # Errors
-    /// If a setting is invalid or an address is in use. The error names the problem and the fix.
-    /// Returns [`StartError::Runtime`] outside a tokio runtime.
-    pub async fn start(self) -> Result<Node, StartError> {
+    /// If a setting is invalid, if an address or the data directory is in use, or outside a tokio
+    /// runtime. The error names the problem and the fix. Nothing is left running.
+    pub async fn start(self) -> Result<Node, Error> {
         // The caller does not need the initial subscription.
         self.start_with_events().await.map(|(node, _events)| node)
     }
@@ -450,7 +459,17 @@ impl Builder {
     ///
     /// # Errors
     /// See [`Builder::start`].
-    pub async fn start_with_events(self) -> Result<(Node, Events), StartError> {
+    pub async fn start_with_events(mut self) -> Result<(Node, Events), Error> {
+        let pending = self.built_in.prepare()?;
+        let (node, events) = Box::pin(self.start_node()).await?;
+        if let Err(error) = pending.start(&node) {
+            node.abort().await;
+            return Err(error);
+        }
+        Ok((node, events))
+    }
+
+    async fn start_node(self) -> Result<(Node, Events), StartError> {
         #[cfg(feature = "testing")]
         if let Some(network) = self.test_network.clone() {
             return self.start_on(&network).await;
@@ -510,7 +529,7 @@ impl Builder {
         let networks = self
             .resolve_networks(advertise, sockets.addr.port())
             .await?;
-        let snapshot = self.open_snapshot().await?;
+        let snapshot = self.open_snapshot(&name).await?;
         let keyring = self.keyring_file.take();
         let record = self.record.take();
         let record_limit = self.record_limit;
@@ -538,6 +557,12 @@ impl Builder {
             host.random()
                 .map_err(|_unavailable| StartError::NoRandomness)?,
         );
+        if !self.hides_run {
+            let run = host
+                .random()
+                .map_err(|_unavailable| StartError::NoRandomness)?;
+            config.run = u64::from_be_bytes(run);
+        }
         // Restoring persisted state may take a while. A node without files skips the blocking
         // thread, because that thread's stack and allocator arena would stay resident after it has
         // exited.
@@ -586,18 +611,23 @@ impl Builder {
         Ok(age)
     }
 
-    async fn open_snapshot(&mut self) -> Result<Option<snapshot::Opened>, StartError> {
+    async fn open_snapshot(&mut self, name: &str) -> Result<Option<snapshot::Opened>, StartError> {
         let is_required = self.snapshot_path.is_some();
         let rejoin_after_leave = self.rejoin_after_leave;
-        let Some(path) = self
-            .snapshot_path
-            .take()
-            .or(self.fallback_snapshot_path.take())
-        else {
+        let in_data_dir = self
+            .built_in
+            .directory()
+            .map(|it| it.join(SNAPSHOT_IN_DATA_DIR));
+        let Some(path) = self.snapshot_path.take().or(in_data_dir) else {
             return Ok(None);
         };
-        let writable = path.clone();
-        let open = move || snapshot::open(writable, rejoin_after_leave);
+        let (writable, name) = (path.clone(), name.to_owned());
+        let open = move || {
+            if !is_required {
+                renamed::forget_members(&writable, &name);
+            }
+            snapshot::open(writable, rejoin_after_leave)
+        };
         match self.host.offload(open).await {
             Err(error) if !is_required => {
                 tracing::error!(target: "thane::serf", kind = "snapshot_error", "{error}; until that is fixed, this node does not remember its cluster across \

@@ -17,14 +17,14 @@
 //! .await?;
 //!
 //! web.join(db.local_addr()).await?;
-//! let get = |id| web.call_named("db", "user.get", id, Duration::from_secs(5));
+//! let get = |id| web.call("db", "user.get", id, Duration::from_secs(5));
 //! assert_eq!(get("1").await?, "ada");
 //! assert_eq!(get("2").await, Err(CallError::Failed(Error::not_found("no such user"))));
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! Both members must enable [`Builder::calls`](crate::Builder::calls). [`Node::call`] and
+//! Both members must enable [`Builder::calls`](crate::Builder::calls). [`Node::call_service`] and
 //! [`Node::answer_calls`] are the lower-level interface: services have numbers, and receive their
 //! requests in order.
 
@@ -373,7 +373,7 @@ impl Node {
     ///
     /// # Errors
     /// If there is no response. The error indicates whether the request may have been delivered.
-    pub async fn call(
+    pub async fn call_service(
         &self,
         member: &str,
         service: u8,
@@ -384,11 +384,11 @@ impl Node {
             .await
     }
 
-    /// Like [`Node::call`], but uses a second connection, so that large requests do not delay small
-    /// ones. Requests sent with [`Node::call`] may overtake this one.
+    /// Like [`Node::call_service`], but uses a second connection, so that large requests do not delay small
+    /// ones. Requests sent with [`Node::call_service`] may overtake this one.
     ///
     /// # Errors
-    /// See [`Node::call`].
+    /// See [`Node::call_service`].
     pub async fn call_out_of_band(
         &self,
         member: &str,
@@ -401,7 +401,7 @@ impl Node {
             .await
     }
 
-    /// Like [`Node::call`], on the connection with this number.
+    /// Like [`Node::call_service`], on the connection with this number.
     #[doc(hidden)]
     pub async fn call_on(
         &self,

@@ -6,7 +6,9 @@
 //! use thane::consistent::Lock;
 //!
 //! let lock = Lock::acquire(&node, "backup").await?;
-//! // The storage rejects writes with a lower token than the highest that it has seen.
+//! // This write takes effect only while the lock is held.
+//! lock.put("backup/state", "running").await?;
+//! // Any other storage must reject writes with a lower token than the highest that it has seen.
 //! println!("write with fencing token {}", lock.fence());
 //! lock.release().await?;
 //! # Ok(())
@@ -31,6 +33,7 @@ mod contender;
 mod deletions;
 mod election;
 mod ended;
+mod fenced;
 mod follow;
 mod follower;
 mod handover;
@@ -109,6 +112,9 @@ pub enum ConsistentError {
          find out"
     )]
     OutcomeUnknown,
+    /// A write through a lock was refused, because the lock is no longer held.
+    #[error("the lock is no longer held, so nothing was written")]
+    LockLost,
     /// The lock did not become free before the timeout.
     #[error("the lock did not become free within {0:?}")]
     TimedOut(Duration),
@@ -127,7 +133,7 @@ impl ConsistentError {
 impl From<ConsistentError> for crate::Error {
     fn from(error: ConsistentError) -> Self {
         let message = error.to_string();
-        match error {
+        let described = match &error {
             ConsistentError::Refused(_) => match error.refusal() {
                 Some(Why::NoSession(_)) => Self::coded(ErrorCode::UnknownSession, message),
                 Some(Why::Held | Why::Delayed) => Self::coded(ErrorCode::LockHeld, message),
@@ -136,9 +142,11 @@ impl From<ConsistentError> for crate::Error {
                 Some(Why::Invalid) => Self::invalid(message),
                 _ => Self::conflict(message),
             },
-            ConsistentError::Undecided(error) => error.into(),
+            ConsistentError::Undecided(error) => error.clone().into(),
+            ConsistentError::LockLost => Self::coded(ErrorCode::LockLost, message),
             ConsistentError::OutcomeUnknown => Self::in_doubt(message),
             ConsistentError::TimedOut(_) => Self::coded(ErrorCode::LockHeld, message),
-        }
+        };
+        described.with_origin(error)
     }
 }

@@ -37,8 +37,8 @@ use tokio::time::Instant;
 pub(crate) use admission::AdmissionState;
 pub(crate) use command::{Command, Response, Search};
 pub(crate) use registry::{LayerHandle, Registry};
-pub(crate) use shared::Inner;
 pub use shared::Stopped;
+pub(crate) use shared::{Inner, Owner};
 pub(crate) use start::prepare;
 
 use self::command::Reply;
@@ -177,7 +177,7 @@ struct Driver {
     commands: mpsc::Receiver<Command>,
     /// Attached to each delivered query, so that the application can respond.
     commands_in: mpsc::Sender<Command>,
-    stop: watch::Receiver<bool>,
+    stop: watch::Receiver<Option<Stopped>>,
     hub: Arc<Hub>,
     /// Callers waiting for a command to complete.
     pending: BTreeMap<OpId, Reply<Response>>,
@@ -239,6 +239,10 @@ impl Driver {
         }
         self.drain();
         let stopped = self.serve().await;
+        if stopped == Stopped::Dropped {
+            let now = self.now();
+            crate::stop::report_drop(&mut self.core, now);
+        }
         self.handle(Input::Stopping);
         // Pending callers will get no response.
         self.askers.clear();
@@ -292,9 +296,9 @@ impl Driver {
             // of what woke the loop.
             tokio::select! {
                 biased;
-                requested = self.stop.changed() => {
+                _ = self.stop.changed() => {
                     self.take_waiting_commands();
-                    return if requested.is_ok() { Stopped::Requested } else { Stopped::Dropped };
+                    return self.stop.borrow().clone().unwrap_or(Stopped::Dropped);
                 }
                 // Resume sending even after an error. The next send then reports the actual
                 // problem.

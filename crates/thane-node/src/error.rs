@@ -337,7 +337,7 @@ pub enum KeysError {
 impl From<StartError> for Error {
     fn from(error: StartError) -> Self {
         let message = error.to_string();
-        match error {
+        let described = match &error {
             StartError::Listen { error, .. } if error.kind() == io::ErrorKind::AddrInUse => {
                 Self::conflict(message)
             }
@@ -346,7 +346,8 @@ impl From<StartError> for Error {
             | StartError::Storage { .. }
             | StartError::NoRandomness => Self::internal(message),
             _ => Self::invalid(message),
-        }
+        };
+        described.with_origin(error)
     }
 }
 

@@ -13,10 +13,10 @@
 //!
 //! // Yields the current entries, and then each change.
 //! let mut watch = kv.watch("config/")?;
-//! assert!(matches!(watch.next_event().await, Some(KvEvent::Put(entry)) if &*entry.key == "config/color"));
-//! assert_eq!(watch.next_event().await, Some(KvEvent::Synced));
+//! assert!(matches!(watch.next().await, Some(KvEvent::Put(entry)) if &*entry.key == "config/color"));
+//! assert_eq!(watch.next().await, Some(KvEvent::Synced));
 //! kv.delete("config/color").await?;
-//! assert!(matches!(watch.next_event().await, Some(KvEvent::Deleted(key)) if &*key == "config/color"));
+//! assert!(matches!(watch.next().await, Some(KvEvent::Deleted(key)) if &*key == "config/color"));
 //! # Ok(())
 //! # }
 //! ```
@@ -31,11 +31,15 @@
 #[doc(hidden)]
 pub mod backup;
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_core::Stream;
 use thane_core::Config;
 #[doc(hidden)]
 pub use thane_core::kv::Update;
@@ -682,14 +686,21 @@ impl Watch {
 
     /// Waits for the next event. Returns `None` once the node has stopped. Cancel-safe: dropping
     /// the future loses no event.
-    pub async fn next_event(&mut self) -> Option<KvEvent> {
-        Some(
-            match std::future::poll_fn(|context| self.0.poll(context)).await? {
-                Update::Is(entry) => KvEvent::Put(entry),
-                Update::Gone(key) => KvEvent::Deleted(key),
-                Update::Complete => KvEvent::Synced,
-                Update::Again => KvEvent::Reset,
-            },
-        )
+    pub async fn next(&mut self) -> Option<KvEvent> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl Stream for Watch {
+    type Item = KvEvent;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<KvEvent>> {
+        let update = ready!(self.0.poll(cx));
+        Poll::Ready(update.map(|update| match update {
+            Update::Is(entry) => KvEvent::Put(entry),
+            Update::Gone(key) => KvEvent::Deleted(key),
+            Update::Complete => KvEvent::Synced,
+            Update::Again => KvEvent::Reset,
+        }))
     }
 }

@@ -46,6 +46,8 @@ pub mod calls;
 #[cfg(feature = "layers")]
 pub mod cells;
 #[cfg(feature = "layers")]
+mod consensus;
+#[cfg(feature = "layers")]
 pub mod consistent;
 mod disk_writer;
 mod driver;
@@ -55,6 +57,7 @@ pub mod files;
 mod host;
 #[cfg(feature = "layers")]
 pub mod identity;
+mod in_flight;
 #[doc(hidden)]
 pub mod keepalive;
 mod keyring_file;
@@ -106,6 +109,8 @@ pub mod testing;
 #[cfg(feature = "layers")]
 pub mod topics;
 mod unshared;
+#[cfg(feature = "layers")]
+pub mod voters;
 #[cfg_attr(
     not(feature = "layers"),
     expect(dead_code, reason = "only topics are paced")
@@ -115,6 +120,8 @@ mod write_pacer;
 pub use addr::DEFAULT_PORT;
 pub use builder::{Builder, Profile};
 pub use bytes::Bytes;
+#[cfg(feature = "layers")]
+pub use consensus::Consensus;
 pub use driver::events::{EVENT_QUEUE_MAX, Event, Events, Missed};
 pub use driver::query::{IncomingQuery, Query, QueryReplies, REPLY_QUEUE_MAX, Reply};
 pub use driver::{IoCounters, Stopped};
@@ -124,7 +131,7 @@ pub use error::{
 };
 #[doc(hidden)]
 pub use host::Host;
-pub use member_watch::MemberWatch;
+pub use member_watch::{MemberWatch, Members};
 pub use node::{Coalesce, JoinReport, Node};
 pub use thane_core::{
     AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CommandError, Config, ConfigError,

@@ -1,13 +1,16 @@
 //! The live members as a value that stays up to date.
 
+use std::ops::Deref;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use thane_core::{CommandError, Error, Member};
+use thane_core::{CommandError, Error, Member, Rejoining};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::driver::events::{Event, Events};
 use crate::driver::{Command, Search};
+use crate::in_flight::{InFlight, stream_of};
 use crate::node::{Inner, Node};
 use crate::task::boxed;
 
@@ -15,29 +18,67 @@ use crate::task::boxed;
 /// only a few reads.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The interval between two reads while the node is cut off. That can end without an event: the voters may
+/// change, or a member that was never listed in this run may be removed.
+const CUT_OFF_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The error message for a request that fails during [`Node::awaits_first_join`].
 #[cfg(feature = "layers")]
 pub(crate) const NOT_JOINED: &str =
     "this node has not joined its cluster yet; retry shortly, or check its seeds";
 
 /// `None` until the node has joined its cluster.
-type List = Option<Arc<[Member]>>;
+type List = Option<Members>;
+
+/// One list of a [`MemberWatch`], which dereferences to the members. Clones are cheap.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Members {
+    live: Arc<[Member]>,
+    is_cut_off: bool,
+}
+
+impl Members {
+    /// Whether this node may be on the losing side of a partition, so that the missing members may still
+    /// be running. Do not take over their work while it is.
+    ///
+    /// The side with a majority of the voters is never cut off. Without voters, a node is cut off once
+    /// it has lost more than half of all other members within five minutes, whatever their tags are. That
+    /// ends when they return, or are removed with [`Node::force_leave`].
+    pub const fn is_cut_off(&self) -> bool {
+        self.is_cut_off
+    }
+}
+
+impl Deref for Members {
+    type Target = [Member];
+
+    fn deref(&self) -> &[Member] {
+        &self.live
+    }
+}
 
 /// The live members, ordered by name: see [`Node::watch_members`].
 ///
-/// The list changes when a member joins, leaves or fails, or changes its address or tags. A member
-/// that is suspected or [unreachable](Node::unreachable_members) stays in the list, so that a brief
-/// outage does not move work that is assigned by this list. A slow reader skips to the latest list.
-/// Clones are cheap, and do not keep the node running.
+/// The list changes when a member joins, leaves, fails or [restarts](Member::run), or changes its
+/// address or tags, and when this node is [cut off](Members::is_cut_off). A member that is suspected or
+/// [unreachable](Event::Unreachable) stays in the list, so that a brief outage does not move work
+/// that is assigned by this list. A slow reader skips to the latest list. Clones are cheap, and do not
+/// keep the node running. As a stream, it yields the results of [`MemberWatch::changed`].
 #[derive(Debug, Clone)]
-pub struct MemberWatch(watch::Receiver<List>);
+pub struct MemberWatch {
+    list: watch::Receiver<List>,
+    in_flight: InFlight<(Self, Result<Members, Error>)>,
+}
+
+stream_of!(MemberWatch, Members, |watch| watch.changed().await);
 
 impl Node {
     /// Watches the live members that have all of these tags, including this node. Pass `&[]` to
     /// watch every member.
     ///
     /// A node with [seeds](crate::Builder::seeds) has no list until it has joined through them, so
-    /// an empty list means that no member matches. A node without seeds starts as a cluster of one.
+    /// an empty list means that no member matches. A node that remembers members from its previous
+    /// run first tries to reach them. Any other node starts as a cluster of one.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -65,19 +106,41 @@ impl Node {
                 _ = follow(node, tags, &list) => {}
             }
         }));
-        MemberWatch(receiver)
+        MemberWatch {
+            list: receiver,
+            in_flight: InFlight::default(),
+        }
     }
 
-    /// Whether this node has seeds, but has no member list from a peer. A node that is cut off
+    /// Whether this node expects members, but has no member list from a peer. A node that is cut off
     /// still knows its failed peers.
     pub(crate) async fn awaits_first_join(&self) -> bool {
-        matches!(
-            self.ask(|reply| Command::Search { reply }).await,
-            Some(Search::Alone { .. })
-        ) && self
-            .read(|core| core.counters().push_pulls == 0 || core.members().nth(1).is_none())
-            .await
-            == Some(true)
+        match self.ask(|reply| Command::Search { reply }).await {
+            Some(Search::Alone { .. }) => {
+                let is_alone = self.read(|core| {
+                    core.counters().push_pulls == 0 || core.members().nth(1).is_none()
+                });
+                is_alone.await == Some(true)
+            }
+            Some(Search::Rejoining(progress)) => progress == Rejoining::FirstAttempt,
+            _ => false,
+        }
+    }
+
+    /// Returns the live members that have these tags.
+    async fn live_members(&self, tags: &[(String, String)]) -> Option<Members> {
+        let voters = cfg_select! {
+            feature = "layers" => self.authority().await.ok().flatten().map_or_default(|it| it.voters),
+            _ => Vec::new(),
+        };
+        let read =
+            self.read(move |core| (core.members().collect::<Vec<_>>(), core.is_cut_off(&voters)));
+        let (mut live, is_cut_off) = read.await?;
+        live.retain(|member| is_selected(member, tags));
+        Some(Members {
+            live: live.into(),
+            is_cut_off,
+        })
     }
 }
 
@@ -88,11 +151,11 @@ impl MemberWatch {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the list is not known yet, or the node has
     /// stopped. Use [`MemberWatch::changed`] to wait for the first list, which takes a moment even
     /// on a node that has joined.
-    pub fn current(&self) -> Result<Arc<[Member]>, Error> {
-        self.0
+    pub fn current(&self) -> Result<Members, Error> {
+        self.list
             .has_changed()
             .map_err(|_closed| CommandError::Stopped)?;
-        self.0.borrow().clone().ok_or_else(|| {
+        self.list.borrow().clone().ok_or_else(|| {
             Error::unavailable(
                 "the members are not known yet; await MemberWatch::changed for the first list",
             )
@@ -104,8 +167,8 @@ impl MemberWatch {
     ///
     /// # Errors
     /// If the node has stopped.
-    pub async fn changed(&mut self) -> Result<Arc<[Member]>, Error> {
-        self.0
+    pub async fn changed(&mut self) -> Result<Members, Error> {
+        self.list
             .changed()
             .await
             .map_err(|_closed| CommandError::Stopped)?;
@@ -118,14 +181,14 @@ impl MemberWatch {
     /// If the node has stopped.
     pub async fn wait_for(
         &mut self,
-        mut condition: impl FnMut(&[Member]) -> bool,
-    ) -> Result<Arc<[Member]>, Error> {
-        self.0
+        mut condition: impl FnMut(&Members) -> bool,
+    ) -> Result<Members, Error> {
+        self.list
             .has_changed()
             .map_err(|_closed| CommandError::Stopped)?;
         let list = self
-            .0
-            .wait_for(|list| list.as_deref().is_some_and(&mut condition))
+            .list
+            .wait_for(|list| list.as_ref().is_some_and(&mut condition))
             .await;
         Ok(list
             .ok()
@@ -147,18 +210,22 @@ async fn follow(
     loop {
         // Subscribe before reading, so that no change falls in between.
         let events = Node::upgrade(&node)?.events();
-        let mut members: Vec<Member> = Node::upgrade(&node)?
-            .read(|core| core.members().collect())
-            .await?;
-        members.retain(|member| is_selected(member, &tags));
-        if !list
-            .borrow()
-            .as_deref()
-            .is_some_and(|known| identities(known).eq(identities(&members)))
-        {
-            list.send_replace(Some(members.into()));
+        let members = Node::upgrade(&node)?.live_members(&tags).await?;
+        let is_cut_off = members.is_cut_off;
+        let is_known = |known: &Members| {
+            known.is_cut_off == is_cut_off && identities(known).eq(identities(&members))
+        };
+        if !list.borrow().as_ref().is_some_and(is_known) {
+            list.send_replace(Some(members));
         }
-        next_change(events).await?;
+        let interval = if is_cut_off {
+            CUT_OFF_INTERVAL
+        } else {
+            Duration::MAX
+        };
+        timeout(interval, next_change(events))
+            .await
+            .unwrap_or(Some(()))?;
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
 }
@@ -208,7 +275,7 @@ mod tests {
             }));
         }
         assert_eq!(
-            tokio::time::timeout(Duration::from_secs(60), next_change(events)).await,
+            timeout(Duration::from_secs(60), next_change(events)).await,
             Ok(Some(()))
         );
     }

@@ -26,11 +26,11 @@ pub use self::broadcast::Coalesce;
 pub use self::join::JoinReport;
 pub(crate) use crate::driver::Inner;
 use crate::driver::events::Events;
-use crate::driver::{Command, Response, Stopped};
+use crate::driver::{Command, Owner, Response, Stopped};
 use crate::error::SetTagsError;
 
 /// A handle to a running cluster member. Clones are cheap. When the last clone is dropped, the node
-/// stops as in [`Node::abort`].
+/// stops as in [`Node::abort`], and logs the data that no other member has taken.
 ///
 /// Several nodes may run in one process; they share nothing.
 ///
@@ -50,6 +50,9 @@ use crate::error::SetTagsError;
 #[derive(Clone)]
 pub struct Node {
     pub(crate) inner: Arc<Inner>,
+    /// `None` in a [weak](Node::downgrade) handle.
+    #[expect(dead_code, reason = "it acts by being dropped")]
+    pub(crate) owner: Option<Arc<Owner>>,
 }
 
 impl Node {
@@ -170,9 +173,22 @@ impl Node {
         }
     }
 
+    /// Returns a handle that does not keep the node running, for the state of handlers and background
+    /// tasks. The same holds for its clones, and for the handles of its features. Their calls fail once
+    /// the node has stopped.
+    #[must_use]
+    pub fn downgrade(&self) -> Self {
+        Self {
+            inner: Arc::clone(&self.inner),
+            owner: None,
+        }
+    }
+
     /// Returns a handle, unless the last one has been dropped.
     pub(crate) fn upgrade(node: &Weak<Inner>) -> Option<Self> {
-        node.upgrade().map(|inner| Self { inner })
+        let inner = node.upgrade()?;
+        let owner = Some(inner.owner.upgrade()?);
+        Some(Self { inner, owner })
     }
 
     /// Passes an input to the core, and waits for the result. `None` if the node has stopped.

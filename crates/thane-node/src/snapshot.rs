@@ -187,7 +187,7 @@ impl Opened {
         let measured = Measured::default();
         let previous = PreviousRun {
             members: self.log.restored("").alive,
-            until: Instant::now() + REJOIN_TIME,
+            until: tokio::time::Instant::now() + REJOIN_TIME,
         };
         let writer = Writer {
             path: self.path,
@@ -275,7 +275,7 @@ struct PreviousRun {
     members: Vec<Peer>,
     /// After this time, the members that have not been found are recorded as lost, of which the
     /// file keeps a limited number.
-    until: Instant,
+    until: tokio::time::Instant,
 }
 
 impl SnapshotWriter {
@@ -309,7 +309,7 @@ impl SnapshotWriter {
         }
         // A node that is still alone needs all of these members to rejoin.
         let is_due = |previous: &mut PreviousRun| {
-            previous.until <= Instant::now() && core.members().nth(1).is_some()
+            previous.until <= tokio::time::Instant::now() && core.members().nth(1).is_some()
         };
         if let Some(PreviousRun { members, .. }) = self.previous.take_if(is_due) {
             let mut state = core.to_restore();

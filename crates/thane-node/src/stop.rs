@@ -15,12 +15,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use thane_core::{CommandError, Input, Member, Node as Core, Outcome, Status};
+use thane_core::{CommandError, Input, Member, Node as Core, Outcome, Status, Time};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::LeaveError;
 use crate::node::Node;
+use crate::recorded_node::RecordedNode;
 use crate::stop_gate::{Activities, Phase, exempt_current_call};
 use crate::unshared::Unshared;
 
@@ -144,7 +145,7 @@ impl Node {
 
     /// Stops the node, for example for a restart. Other members will see it fail unless it returns, or
     /// [`Node::leave`] was called first. When this returns, all of the node's tasks have exited and
-    /// its ports are free. Calling it again does nothing.
+    /// its ports and its data directory are free. Calling it again does nothing.
     ///
     /// The node first hands over its data and its leadership, as [`Node::leave`] does. If no member
     /// takes the data, it logs an error and stops anyway; its storage then has the only copy. It also
@@ -159,16 +160,26 @@ impl Node {
             let gate = node.stop_gate();
             node.wait_for(&gate.locks, LOCKS_LIMIT).await;
             node.wait_for(&gate.releases, RELEASES_LIMIT).await;
-            node.inner.stop.send_replace(true);
+            node.inner.request_stop();
         });
-        self.stopped().await;
+        self.closed().await;
     }
 
     /// Stops the node immediately, and hands over nothing. Acknowledged writes that no other member
     /// has received stay only in this node's storage. Otherwise like [`Node::shutdown`].
     pub async fn abort(&self) {
-        self.inner.stop.send_replace(true);
+        self.inner.request_stop();
+        self.closed().await;
+    }
+
+    /// Waits until the node has stopped, and its data directory is free.
+    async fn closed(&self) {
         self.stopped().await;
+        let mut voter = self.inner.voter_closed.lock().await;
+        if let Some(closed) = &mut *voter {
+            closed.await;
+        }
+        *voter = None;
     }
 
     /// Runs the steps that [`Node::leave`] and [`Node::shutdown`] share, for a process that exits
@@ -371,11 +382,29 @@ impl Node {
     }
 
     async fn report_unshared(&self, unshared: Unshared) {
-        let fate = if self.has_disk().await {
-            "only this member's disk has that data, so keep it, and start this member again"
-        } else {
-            "that data is lost, unless a member has received it without confirming"
-        };
+        let fate = fate(self.read(replicas::has_disk).await == Some(true));
         tracing::error!(target: "thane::driver", kind = "handover_failed", "stopping although no other member has taken {unshared}; {fate}");
+    }
+}
+
+/// Logs the data that a node takes with it when its last handle is dropped.
+pub(crate) fn report_drop(core: &mut RecordedNode, now: Time) {
+    let step = replicas::last_step(core, now);
+    let unshared = Unshared {
+        events: core.user_events_being_sent() as u64,
+        ..step.unshared
+    };
+    if !unshared.is_empty() && !step.is_last_member && core.members().nth(1).is_some() {
+        let fate = fate(replicas::has_disk(core));
+        tracing::error!(target: "thane::driver", kind = "handover_skipped", "the node's last handle was dropped before another member had confirmed {unshared}; \
+             {fate}. Call Node::shutdown or Node::leave first");
+    }
+}
+
+fn fate(has_disk: bool) -> &'static str {
+    if has_disk {
+        "only this member's disk has that data, so keep it, and start this member again"
+    } else {
+        "that data is lost, unless a member has received it without confirming"
     }
 }

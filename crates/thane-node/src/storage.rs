@@ -4,6 +4,8 @@
 //! already has a database can use that instead. A node needs only ordered rows of bytes, and atomic
 //! batches of changes.
 
+use std::path::Path;
+
 use bytes::Bytes;
 pub use thane_core::layer::rows::Change;
 
@@ -55,6 +57,13 @@ pub trait Storage: Send + 'static {
     /// # Errors
     /// A human-readable reason. The node keeps running and retries later.
     fn write(&mut self, changes: &[Changes]) -> Result<(), String>;
+
+    /// Returns the directory in which the node may keep its other files: its list of members, and the
+    /// log of its voter. Default: none, so the node needs a
+    /// [snapshot](crate::Builder::snapshot_path) to find its members after a restart.
+    fn directory(&self) -> Option<&Path> {
+        None
+    }
 
     /// Saves a durable copy of all rows, and returns where it is. A node calls this when it starts
     /// in a different [cell](crate::cells), before it deletes the rows of the previous one. `label`

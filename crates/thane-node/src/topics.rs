@@ -3,10 +3,10 @@
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use thane::topics::{Delivery, StartAt};
+//! use thane::topics::{Delivery, Order, Settings, StartAt};
 //!
 //! let node = thane::Node::builder().name("web").bind("127.0.0.1:0").topics(true).start().await?;
-//! node.create_topic("deploys", [("order", "causal")]).await?;
+//! node.create_topic("deploys", Settings::new(Order::Causal)).await?;
 //! let topic = node.topic("deploys");
 //! let mut messages = topic.subscribe(StartAt::Oldest);
 //! topic.publish("v2 is out").await?;
@@ -176,8 +176,8 @@ impl Node {
         loaded.map_err(CommandError::Typed)
     }
 
-    /// Creates a topic on all members. [`Settings`] documents the settings and their defaults. Does
-    /// nothing if the topic already exists with the same settings. With storage, this and all other
+    /// Creates a topic on all members. Pass [`Settings`], or their names and values as in a
+    /// configuration file. Does nothing if the topic already exists with the same settings. With storage, this and all other
     /// changes return once they are durable.
     ///
     /// # Errors

@@ -24,7 +24,7 @@ use crate::types::{LogId, SnapshotMeta, StoredMembership, Vote, leader_id};
 ///
 /// # Errors
 /// If the voter still has a log, or the directory cannot be modified.
-pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String> {
+pub(crate) fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String> {
     let (mut file, content, (own, groups)) = open_existing(folder)?;
     if has_members(&content) {
         return Err(

@@ -1,6 +1,8 @@
 //! Recovery from the loss of a quorum: one of the remaining voters continues as the only one, like
 //! etcd with `--force-new-cluster`.
 
+pub(crate) mod request;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -190,7 +192,7 @@ fn is_jump(entry: &Entry) -> bool {
 
 /// Returns the name under which the Raft log in this data directory lists its own voter. Returns
 /// `None` if the log does not list it, or cannot be read; [`recover`] reports why.
-pub fn voter_name(folder: &Path) -> Option<String> {
+fn voter_name(folder: &Path) -> Option<String> {
     let (_, content, (own, _)) = open_existing(folder).ok()?;
     memberships(&content).find_map(|members| Some(members.get_node(&own)?.addr.clone()))
 }
@@ -229,7 +231,6 @@ pub fn seems_replaced(folder: &Path) -> bool {
 ///
 /// # Errors
 /// If the directory has voter data that cannot be modified.
-#[doc(hidden)]
 pub fn mark_replaced(folder: &Path) -> Result<(), String> {
     if !folder.join(crate::disk::FILE).exists() {
         return Ok(());

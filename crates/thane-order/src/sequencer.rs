@@ -551,7 +551,7 @@ mod tests {
         let mut sequencer = Sequencer::default();
         sequencer.apply(0, 1, &LogCommand::Jump { above: 0 });
         assert_eq!(sequencer.encode(), FIRST);
-        let state = crate::GroupState::decode(FIRST).unwrap();
+        let state = crate::group_state::GroupState::decode(FIRST).unwrap();
         assert_eq!(state.sequencer, sequencer);
     }
 

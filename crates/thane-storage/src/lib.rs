@@ -1,5 +1,5 @@
-//! Durable storage for a node: its topics and their messages, its key-value store, and its signing
-//! key.
+//! Durable storage for a node: its topics and their messages, its key-value store, its signing key
+//! and its list of members.
 //!
 //! This is a separate crate, so that applications that only embed membership do not have to build a
 //! database.
@@ -7,17 +7,18 @@
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use thane::topics::{Delivery, StartAt};
+//! use thane::topics::{Delivery, Settings, StartAt, Token};
+//! use thane_storage::DataDir;
 //!
 //! # let temporary = tempfile::tempdir()?;
 //! # let dir = temporary.path().to_owned();
 //! let builder = || thane::Node::builder().name("web").bind("127.0.0.1:0").topics(true);
-//! let node = thane_storage::start_node(builder(), &dir).await?;
-//! node.create_topic("deploys", [("token", "ed25519")]).await?;
+//! let node = builder().storage(DataDir::open(&dir)?).start().await?;
+//! node.create_topic("deploys", Settings::default().token(Token::Ed25519)).await?;
 //! node.topic("deploys").publish("v2 is out").await?;
 //! node.shutdown().await;
 //!
-//! let node = thane_storage::start_node(builder(), &dir).await?;
+//! let node = builder().storage(DataDir::open(&dir)?).start().await?;
 //! let mut messages = node.topic("deploys").subscribe(StartAt::Oldest);
 //! assert!(matches!(messages.next().await?, Delivery::Message { payload, .. } if payload == "v2 is out"));
 //! # node.shutdown().await;
@@ -31,7 +32,6 @@ mod durable_file;
 pub mod journal;
 mod records;
 mod set_aside;
-mod start;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -47,7 +47,6 @@ use crate::directory::{Directory, DiskDirectory};
 use crate::durable_file::Files;
 use crate::journal::{Checkpoint, Journal, JournalError, contain};
 use crate::records::{checkpoint, table_name, write_changes};
-pub use crate::start::start_node;
 
 const FILE: &str = "thane.redb";
 /// The database of a voter, which the `thane-order` crate keeps in the same directory.
@@ -101,6 +100,17 @@ pub enum OpenError {
         /// A description of the damage.
         problem: String,
     },
+}
+
+impl From<OpenError> for thane::Error {
+    fn from(error: OpenError) -> Self {
+        let message = error.to_string();
+        let described = match error {
+            OpenError::InUse { .. } => Self::conflict(message),
+            OpenError::Folder { .. } | OpenError::Damaged { .. } => Self::internal(message),
+        };
+        described.with_origin(error)
+    }
 }
 
 impl DataDir {
@@ -210,6 +220,10 @@ fn open_database(directory: &Arc<dyn Directory>) -> Result<Journal, JournalError
 }
 
 impl Storage for DataDir {
+    fn directory(&self) -> Option<&Path> {
+        self.path.parent()
+    }
+
     fn rows(&mut self, layer: u8) -> Result<Vec<Row>, String> {
         self.rows_from(layer, &[], usize::MAX)
     }
@@ -238,7 +252,11 @@ impl Storage for DataDir {
     }
 }
 
-fn make_directory(directory: &Path) -> io::Result<()> {
+/// Creates a data directory, which only its owner can read.
+///
+/// # Errors
+/// If the directory cannot be created.
+pub fn make_directory(directory: &Path) -> io::Result<()> {
     if directory.is_dir() {
         return Ok(());
     }

@@ -1,11 +1,13 @@
 //! The error of a request, classified so that callers never have to read its message.
 
+use std::error::Error as StdError;
 use std::fmt;
+use std::sync::Arc;
 
 /// A failed request, with a machine-readable [kind](ErrorKind) and a human-readable message.
 ///
-/// Every error of the library converts into this type, and the agent's RPC and HTTP API report its
-/// kind and code. Messages may be reworded in any release. Kinds and codes are stable.
+/// The library's methods return this type, and the agent's RPC and HTTP API report its kind and
+/// code. Messages may be reworded in any release. Kinds and codes are stable.
 ///
 /// ```
 /// use thane_wire::{Error, ErrorCode, ErrorKind};
@@ -14,13 +16,61 @@ use std::fmt;
 /// assert_eq!(error.kind(), ErrorKind::NotFound);
 /// assert_eq!(error.to_string(), "there is no topic \"deploys\"");
 /// ```
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
+#[derive(Clone)]
 pub struct Error {
     kind: ErrorKind,
     code: Option<ErrorCode>,
     message: String,
+    /// The typed error that this one was made from. It has the same message.
+    origin: Option<Arc<dyn StdError + Send + Sync>>,
 }
+
+impl Error {
+    /// Keeps the typed error that this one describes, for [`Error::downcast_ref`] and
+    /// [`source`](StdError::source).
+    #[must_use]
+    pub fn with_origin(self, origin: impl StdError + Send + Sync + 'static) -> Self {
+        let origin = Some(Arc::new(origin) as _);
+        Self { origin, ..self }
+    }
+
+    /// Returns the cause of this type, such as the [`std::io::Error`] of a port that is taken.
+    pub fn downcast_ref<T: StdError + 'static>(&self) -> Option<&T> {
+        let origin: &dyn StdError = self.origin.as_deref()?;
+        std::iter::successors(Some(origin), |it| (*it).source()).find_map(|it| it.downcast_ref())
+    }
+}
+
+impl StdError for Error {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.origin.as_deref()?.source()
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Error")
+            .field("kind", &self.kind)
+            .field("code", &self.code)
+            .field("message", &self.message)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Ignores the causes, which do not travel between members.
+impl PartialEq for Error {
+    fn eq(&self, other: &Self) -> bool {
+        (self.kind, self.code, &self.message) == (other.kind, other.code, &other.message)
+    }
+}
+
+impl Eq for Error {}
 
 impl Error {
     /// An error of this kind.
@@ -29,6 +79,7 @@ impl Error {
             kind,
             code: None,
             message: message.into(),
+            origin: None,
         }
     }
 
@@ -38,6 +89,7 @@ impl Error {
             kind: code.kind(),
             code: Some(code),
             message: message.into(),
+            origin: None,
         }
     }
 
@@ -179,6 +231,8 @@ codes! {
     UnknownSession = "unknown-session", NotFound;
     /// Another session holds the lock, or the lock delay after a lost holder has not elapsed.
     LockHeld = "lock-held", Conflict;
+    /// A write through a lock was refused, because its caller no longer holds that lock.
+    LockLost = "lock-lost", Conflict;
     /// A user event exceeds the size limit.
     EventTooLarge = "event-too-large", Invalid;
     /// A query exceeds the size limit.

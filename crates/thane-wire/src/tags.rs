@@ -71,28 +71,57 @@ pub fn raw_value<'a>(meta: &'a [u8], key: &str) -> Option<&'a [u8]> {
     found
 }
 
+/// Appends the ID of the member's run to encoded tags, if it fits. Serf ignores the bytes after the
+/// map, and forwards them.
+pub fn append_run(meta: &mut Vec<u8>, run: u64) {
+    let tags = meta.len();
+    run.write(&mut Writer::gossip(meta));
+    if meta.len() > crate::limits::META_BYTES_MAX {
+        meta.truncate(tags);
+    }
+}
+
+/// Reads the ID that [`append_run`] has added.
+pub fn run(meta: &[u8]) -> Option<u64> {
+    let map = meta.strip_prefix(&[MAGIC])?;
+    let rest = read_entries(map, |_, _| {}).ok()?;
+    Reader::new(rest).u64("run").ok()
+}
+
+/// Returns the bytes after the map.
 fn read_entries<'a>(
     map: &'a [u8],
     mut take: impl FnMut(&'a [u8], &'a [u8]),
-) -> Result<(), DecodeError> {
+) -> Result<&'a [u8], DecodeError> {
     // Parse the header manually, because `Reader::map` rejects a truncated map up front.
     let (entries, rest) = match map {
         [head @ 0x80..=0x8f, rest @ ..] => (u32::from(head & 0x0f), rest),
         [0xde, a, b, rest @ ..] => (u32::from_be_bytes([0, 0, *a, *b]), rest),
         [0xdf, a, b, c, d, rest @ ..] => (u32::from_be_bytes([*a, *b, *c, *d]), rest),
-        [0xc0, ..] => return Ok(()),
+        [0xc0, rest @ ..] => return Ok(rest),
         _ => return Err(DecodeError::Malformed("the tags are not a map")),
     };
     let mut reader = Reader::new(rest);
     for _entry in 0..entries {
         take(reader.text("tag key")?, reader.text("tag value")?);
     }
-    Ok(())
+    Ok(reader.rest())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_run_follows_the_tags_unless_they_need_its_space() {
+        for (length, expected) in [(0, Some(u64::MAX)), (496, Some(u64::MAX)), (497, None)] {
+            let tags = Tags::from([("a".to_owned(), "x".repeat(length))]);
+            let mut meta = encode(&tags);
+            assert_eq!(run(&meta), None);
+            append_run(&mut meta, u64::MAX);
+            assert_eq!((decode(&meta), run(&meta)), (tags, expected), "{length}");
+        }
+    }
 
     #[test]
     fn a_map_that_breaks_off_gives_what_came_before() {

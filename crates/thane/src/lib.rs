@@ -22,12 +22,12 @@
 //! | Find the cluster | [`Builder::seeds`] | [`Node::joined`] |
 //! | Follow the members | | [`Node::watch_members`], [`Node::events`] |
 //! | Broadcast to all members | | [`Node::user_event`], [`Node::query`] |
-//! | Call one member | [`Builder::calls`] | [`Node::serve`], [`Node::call_named`] |
-//! | Take locks and elect a leader | [`Builder::locks`]; voters use `thane-order` | [`consistent`] |
+//! | Call one member | [`Builder::calls`] | [`Node::serve`], [`Node::call`] |
+//! | Take locks and elect a leader | [`Builder::locks`], or [`Builder::consensus`] for a voter | [`consistent`], [`voters`] |
 //! | Share keys and values | [`Builder::kv`] | [`kv`] |
 //! | Publish and subscribe | [`Builder::topics`] | [`topics`] |
 //! | Register and discover services | [`Builder::services`] | [`services`] |
-//! | Persist state across restarts | `thane_storage::start_node` | [`storage`], [`Builder::snapshot_path`] |
+//! | Persist state across restarts | [`Builder::storage`] with a `thane_storage::DataDir` | [`storage`] |
 //! | Encrypt traffic and control access | [`Builder::key`] | [`Node::install_key`], [`identity`], [`access`] |
 //! | Test without sockets or real time | the Cargo feature `testing` | `testing::Network` |
 //! | Extend the protocol | [`Builder::layer`], [`Builder::delegate`] | [`layer`], [`Config`] |
@@ -37,7 +37,8 @@
 //! [`Node::leave`] announces a graceful departure, after which the node stays up to respond to
 //! other members. [`Node::shutdown`] stops the node and frees its ports. Without a prior leave, the
 //! other members see the node fail after a few seconds, which is right for a crash but wrong for a
-//! deployment. Dropping the last handle starts a shutdown without waiting for it.
+//! deployment. Dropping the last handle stops the node as a crash would, and logs the data that no
+//! other member has taken. Give handlers and background tasks a [weak handle](Node::downgrade).
 //!
 //! A service should leave when it is asked to stop. Docker and systemd send SIGTERM, which PID 1
 //! ignores unless it has a handler.

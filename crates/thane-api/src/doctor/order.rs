@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use thane::voters::quorum::{NEW_DISK, Outlook, TOO_SLOW, is_unreached_leader};
 use thane::{CollectExt, SortExt};
 use thane_wire::rpc::{Member, MemberStatus, OrderVoter, VoterState};
 
 use super::finding::Finding;
 use super::view::View;
 use crate::documents::order::free_space;
-use crate::quorum::{NEW_DISK, Outlook, TOO_SLOW, is_unreached_leader};
 use thane::topics::authority::{LOST_LOG, REVERTED_DISK};
 
 /// Maximum acceptable disk write latency in microseconds. A slower disk delays all publishers.

@@ -81,15 +81,15 @@ impl Holder {
 #[schemars(rename = "ConsistentEdit", extend("required" = ["key", "action"]))]
 pub struct ConsistentEditDocument {
     key: String,
-    #[schemars(extend("enum" = ["put", "delete", "delete-tree", "acquire", "release"]))]
+    #[schemars(extend("enum" = ["put", "delete", "delete-tree", "check", "check-lock", "acquire", "release"]))]
     action: String,
     value: String,
     /// A binary value. Takes precedence over `value`.
     #[schemars(extend("contentEncoding" = "base64"))]
     base64: Option<String>,
-    /// For `acquire` and `release`.
+    /// For `check-lock`, `acquire` and `release`.
     session: String,
-    /// For `put` and `delete`: the `version` that the key must have.
+    /// For `put`, `delete` and `check`: the `version` that the key must have.
     cas: Option<String>,
 }
 

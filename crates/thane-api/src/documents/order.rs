@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Serialize;
+use thane::voters::quorum::Outlook;
 use thane_term::format::span;
 use thane_wire::rpc::{Explanation, OrderVoter, SessionEntry, VoterState};
 
 use crate::documents::locks::SessionDocument;
-use crate::quorum::Outlook;
 
 /// The status of the voters.
 #[derive(Serialize, JsonSchema)]
@@ -171,81 +171,69 @@ impl MissingVoter {
     }
 }
 
-impl Outlook {
-    pub fn sentence(&self) -> String {
-        match self {
-            Self {
-                works: false,
-                needed,
-                there,
-                voters,
-                ..
-            } if there < needed => format!(
-                "Nothing can be ordered: {there} of {voters} voters are available, and a quorum \
+/// Says whether messages can be ordered, and how many voters may fail.
+pub fn sentence(outlook: &Outlook) -> String {
+    match outlook {
+        Outlook {
+            works: false,
+            needed,
+            there,
+            voters,
+            ..
+        } if there < needed => format!(
+            "Nothing can be ordered: {there} of {voters} voters are available, and a quorum \
                  requires {needed}."
-            ),
-            Self { works: false, .. } => {
-                "There is no leader: nothing can be ordered until one is elected.".to_owned()
-            }
-            Self { voters: 1, .. } => {
-                "There is only one voter. If it fails, nothing can be ordered.".to_owned()
-            }
-            Self {
-                may_fail: 0,
-                there,
-                needed,
-                ..
-            } if there > needed => {
-                "Some voters cannot reach each other. If the leader fails, they may not elect a \
+        ),
+        Outlook { works: false, .. } => {
+            "There is no leader: nothing can be ordered until one is elected.".to_owned()
+        }
+        Outlook { voters: 1, .. } => {
+            "There is only one voter. If it fails, nothing can be ordered.".to_owned()
+        }
+        Outlook {
+            may_fail: 0,
+            there,
+            needed,
+            ..
+        } if there > needed => {
+            "Some voters cannot reach each other. If the leader fails, they may not elect a \
                  new one."
-                    .to_owned()
-            }
-            Self { may_fail: 0, .. } => {
-                "If one more voter fails, nothing can be ordered.".to_owned()
-            }
-            Self { may_fail: 1, .. } => {
-                "The cluster can tolerate one more voter failure.".to_owned()
-            }
-            Self { may_fail, .. } => {
-                format!("The cluster can tolerate {may_fail} more voter failures.")
-            }
+                .to_owned()
+        }
+        Outlook { may_fail: 0, .. } => {
+            "If one more voter fails, nothing can be ordered.".to_owned()
+        }
+        Outlook { may_fail: 1, .. } => {
+            "The cluster can tolerate one more voter failure.".to_owned()
+        }
+        Outlook { may_fail, .. } => {
+            format!("The cluster can tolerate {may_fail} more voter failures.")
         }
     }
+}
 
-    /// The voters that are missing, if nothing can be ordered.
-    pub fn missing<'a>(&self, voters: &'a [OrderVoter]) -> impl Iterator<Item = &'a OrderVoter> {
-        let Self { works, group, .. } = *self;
-        let is_missing = move |voter: &&OrderVoter| {
-            !works
-                && voter.group == group
-                && (voter.state == VoterState::Unreachable || voter.state == VoterState::Rests)
-        };
-        voters.iter().filter(is_missing)
+/// Returns advice for when nothing can be ordered.
+pub fn remedy(outlook: &Outlook, missing: &[MissingVoter]) -> String {
+    if outlook.there >= outlook.needed || missing.is_empty() {
+        return "An election takes a second or two. Check again shortly.".to_owned();
     }
-
-    /// Returns advice for when nothing can be ordered.
-    pub fn remedy(&self, missing: &[MissingVoter]) -> String {
-        if self.there >= self.needed || missing.is_empty() {
-            return "An election takes a second or two. Check again shortly.".to_owned();
-        }
-        if missing.iter().all(|it| !it.problem.is_empty()) {
-            return "Fix the problems that these voters report. If a majority of the voters is \
+    if missing.iter().all(|it| !it.problem.is_empty()) {
+        return "Fix the problems that these voters report. If a majority of the voters is \
                     permanently lost, see 'thane voters recover -h'."
-                .to_owned();
-        }
-        let gone: Vec<_> = missing
-            .iter()
-            .filter(|it| it.problem.is_empty())
-            .map(|it| it.member.as_str())
-            .collect();
-        // These voters may have a quorum of their own, which a restart would end.
-        let gone = gone.join(", ");
-        format!(
-            "First run 'thane voters' on {gone}. If that shows a leader, check this host's \
+            .to_owned();
+    }
+    let gone: Vec<_> = missing
+        .iter()
+        .filter(|it| it.problem.is_empty())
+        .map(|it| it.member.as_str())
+        .collect();
+    // These voters may have a quorum of their own, which a restart would end.
+    let gone = gone.join(", ");
+    format!(
+        "First run 'thane voters' on {gone}. If that shows a leader, check this host's \
              network. Otherwise, restart {gone} with the same -data-dir. If the data is \
              permanently lost, one voter can continue alone: see 'thane voters recover -h'."
-        )
-    }
+    )
 }
 
 #[cfg(test)]
@@ -265,7 +253,7 @@ mod tests {
             voter("c", "unreachable"),
         ]);
         assert_eq!(
-            outlook.sentence(),
+            sentence(&outlook),
             "Nothing can be ordered: 1 of 3 voters are available, and a quorum requires 2."
         );
         let missing = |seconds: Option<u64>, problem: &str| MissingVoter {
@@ -282,7 +270,7 @@ mod tests {
             missing(None, "disk full").sentence(),
             "b is not participating: disk full"
         );
-        let remedy = outlook.remedy(&[missing(None, "")]);
+        let remedy = remedy(&outlook, &[missing(None, "")]);
         assert!(remedy.starts_with("First run 'thane voters' on b."));
         assert!(remedy.contains("restart b with the same -data-dir"));
     }

@@ -2,8 +2,8 @@
 
 use std::io;
 
+use thane::voters::quorum::{Outlook, is_unreached_leader};
 use thane_api::documents::order;
-use thane_api::quorum::{Outlook, is_unreached_leader};
 use thane_term::output::Output;
 use thane_wire::rpc::{OrderVoter, VoterState};
 
@@ -84,7 +84,7 @@ fn summary(outlook: &Outlook) -> String {
         Outlook { needed, there, .. } if there == needed => {
             "The cluster cannot tolerate a voter failure.".to_owned()
         }
-        _ => outlook.sentence(),
+        _ => order::sentence(outlook),
     }
 }
 

@@ -25,7 +25,6 @@ pub enum Status {
 
 impl Status {
     /// Whether the member is still running: it is alive, or has not finished leaving.
-    #[doc(hidden)]
     pub const fn is_live(self) -> bool {
         matches!(self, Self::Alive | Self::Leaving)
     }
@@ -161,5 +160,14 @@ impl Member {
     /// Decodes the member's tags.
     pub fn tags(&self) -> Tags {
         tags::decode(&self.meta)
+    }
+
+    /// A random ID that changes whenever the member's node is started. Compare it to find out
+    /// whether the member has lost what it kept in memory.
+    ///
+    /// Only embedded nodes announce one, and only if their tags leave 9 of the 512 bytes. Agents do
+    /// not, because each of their restarts would run the other members' handlers for updates.
+    pub fn run(&self) -> Option<u64> {
+        tags::run(&self.meta)
     }
 }

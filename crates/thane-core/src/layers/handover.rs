@@ -114,6 +114,8 @@ pub enum Command {
     Advance,
     /// Abandons the stop.
     Resume,
+    /// Returns the changes that no other member has confirmed as a [`Status`], and hands over nothing.
+    Count,
 }
 
 /// The state of a handover.
@@ -144,8 +146,19 @@ struct LastStop {
     unshared: Vec<(u32, u64)>,
 }
 
+impl Status {
+    fn add(&mut self, layer: u8, unshared: u64) {
+        let count = match layer {
+            topics::NUMBER => &mut self.messages,
+            operator::NUMBER => &mut self.records,
+            _ => &mut self.writes,
+        };
+        *count = count.saturating_add(unshared);
+    }
+}
+
 wire! {
-    enum Command { 1 Restore { rows: Unbounded, has_replicas }, 2 Submitted { records }, 3 Begin, 4 Advance, 5 Resume }
+    enum Command { 1 Restore { rows: Unbounded, has_replicas }, 2 Submitted { records }, 3 Begin, 4 Advance, 5 Resume, 6 Count }
     struct Status { is_moving, writes, messages, records, is_last_member, is_forwarding_events, alone_for_ms }
     struct LastStop { unshared: Most<64> }
 }
@@ -287,6 +300,22 @@ impl Handover {
         }
     }
 
+    fn count(&self, cx: &mut LayerContext<'_>) -> Status {
+        let none = BTreeSet::new();
+        let mut status = Status {
+            is_last_member: self
+                .peers
+                .except(&none)
+                .are_all_gone(cx.cx, Capabilities::NONE),
+            ..Status::default()
+        };
+        for layer in LAYERS {
+            let unshared = with_replica(cx, layer, |replica, _| replica.custody().unshared());
+            status.add(layer, unshared.unwrap_or(0));
+        }
+        status
+    }
+
     fn begin(&mut self, cx: &mut LayerContext<'_>) -> &mut Stop {
         if self.stop.is_none() {
             self.void_late_receipts(cx);
@@ -339,12 +368,7 @@ impl Handover {
                 status.is_moving = true;
                 continue;
             };
-            let count = match transfer.layer {
-                topics::NUMBER => &mut status.messages,
-                operator::NUMBER => &mut status.records,
-                _ => &mut status.writes,
-            };
-            *count = count.saturating_add(unshared);
+            status.add(transfer.layer, unshared);
         }
         status
     }
@@ -450,6 +474,7 @@ impl Layer for Handover {
             Command::Begin => _ = self.begin(cx),
             Command::Advance => return Ok(wire::encode(&self.advance(cx)).into()),
             Command::Resume => self.resume(cx),
+            Command::Count => return Ok(wire::encode(&self.count(cx)).into()),
         }
         Ok(Bytes::new())
     }

@@ -107,6 +107,7 @@ settings! {
     services,
     cell,
     abilities,
+    run,
 }
 
 settings! {

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, bail, ensure};
 use thane::blocking::spawn_blocking;
 use thane::files::Claim;
 use thane::presence;
 use thane::task::boxed;
 use thane::{Events, Key, Node, StartError, Tags};
-use thane_order::Order;
+use thane_order::Raft;
 use thane_storage::{DataDir, VOTER_FILE};
 use thane_term::output::agent_title;
 use thane_term::{host, hostport};
@@ -46,8 +46,6 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The equivalent limit for multicast DNS, where silence is the only sign that there is no other
 /// agent.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// The name of the snapshot in the data directory, which is used unless `-snapshot` is given.
-const SNAPSHOT_IN_DATA_DIR: &str = "members.snapshot";
 
 /// A running agent and its background tasks.
 pub(super) struct Running {
@@ -63,8 +61,6 @@ pub(super) struct Running {
     pub(super) events: JoinSet<()>,
     /// The event handlers. They stop when dropped.
     pub(super) handling: Handling,
-    /// The local voter, if any. Stops when dropped.
-    pub(super) order: Option<Order>,
     /// The HTTP and DNS servers. They stop when dropped.
     pub(super) serving: Serving,
     pub(super) history: Recording,
@@ -118,8 +114,9 @@ pub(super) async fn start(
         AccessControl::start(&settings.access, token, &node).await,
     )
     .await?;
-    let order = start_order(settings, &node, safeguards).map_err(failed);
-    let order = or_shut_down(&node, order).await?;
+    if !settings.order.0.is_empty() {
+        tokio::spawn(boxed(watch_beginning(node.clone())));
+    }
     metrics.report_access(&access.authorizer);
     let mut agent = Agent::new(node, log.clone(), HandlerSpec::list(&settings.handlers));
     agent.protocol = protocol.ok().flatten().unwrap_or(PROTOCOL_MAX);
@@ -201,7 +198,6 @@ pub(super) async fn start(
         discovery,
         events: delivery,
         handling,
-        order,
         serving,
         history,
         rpc_addr,
@@ -217,29 +213,17 @@ async fn or_shut_down<T>(node: &Node, result: anyhow::Result<T>) -> anyhow::Resu
     result
 }
 
-/// Starts the total order layer, if this agent is a voter or can become one.
-fn start_order(
-    settings: &Settings,
-    node: &Node,
-    safeguards: Safeguards,
-) -> anyhow::Result<Option<Order>> {
-    let (voters, groups): &(Vec<String>, u32) = &settings.order;
+/// Returns the settings of the agent's voter, unless it cannot have one.
+fn raft(settings: &Settings, safeguards: Safeguards) -> anyhow::Result<Option<Raft>> {
+    let (voters, groups) = &settings.order;
     if settings.tuning.disable_topics || safeguards.is_plain {
-        return if voters.is_empty() {
-            Ok(None)
-        } else {
-            Err(anyhow!("-voters needs topics, but disable_topics is set"))
-        };
+        ensure!(
+            voters.is_empty(),
+            "-voters needs topics, but disable_topics is set"
+        );
+        return Ok(None);
     }
-    if !voters.is_empty() {
-        node.expect_voters(voters);
-        tokio::spawn(boxed(watch_beginning(node.clone())));
-    }
-    let mut order = Order::voters(voters).groups(*groups);
-    if let Some(folder) = &settings.data_dir {
-        order = order.data_dir(folder);
-    }
-    order.start(node).map(Some).map_err(Into::into)
+    Ok(Some(Raft::voters(voters).groups(*groups)))
 }
 
 /// Until the voters can order messages, logs the reason why they cannot.
@@ -362,7 +346,7 @@ async fn start_node(
         .tags(tags)
         .profile(place.profile)
         .compression(settings.compression)
-        .expect_voters(&settings.order.0)
+        .hide_run()
         .operator_keys(settings.operator_keys.iter().copied())
         .dns_servers(&settings.dns_servers);
     if let Some(name) = &settings.node_name {
@@ -390,14 +374,13 @@ async fn start_node(
         builder = builder.snapshot_path(path);
     }
     if let Some(folder) = settings.data_dir.clone() {
-        let snapshot = folder.join(SNAPSHOT_IN_DATA_DIR);
         // Open the directory on a blocking thread, because it may need a repair after a power
         // failure.
         let opened = spawn_blocking(move || open_data_dir(&folder, safeguards)).await?;
-        builder = builder.storage(opened?).fallback_snapshot_path(&snapshot);
-        if settings.snapshot_path.is_none() {
-            super::renamed::forget_members(&snapshot, &super::validation::node_name(settings));
-        }
+        builder = builder.storage(opened?);
+    }
+    if let Some(raft) = raft(settings, safeguards)? {
+        builder = builder.consensus(raft);
     }
     if !settings.operator_keys.is_empty() {
         let enforcement = settings.access.enforcement();
@@ -471,7 +454,10 @@ async fn start_node(
         config.kv &= !safeguards.is_plain;
     });
     let started = place.machine.host(builder).start_with_events().await;
-    started.map_err(|failure| anyhow!("Error creating Serf: {}", describe(&failure)))
+    started.map_err(|error| match error.downcast_ref() {
+        Some(failure) => anyhow!("Error creating Serf: {}", describe(failure)),
+        None => anyhow!("{error}"),
+    })
 }
 
 /// Fails if a plain agent would stop replicating the directory's data.

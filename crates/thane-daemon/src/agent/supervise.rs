@@ -679,7 +679,6 @@ impl<'a> Supervisor<'a> {
             mut events,
             discovery,
             mut handling,
-            order,
             history,
             ..
         } = self.running;
@@ -703,14 +702,11 @@ impl<'a> Supervisor<'a> {
             }
             agent.node.shutdown().await;
         }
-        if let Some(order) = order {
-            order.stop().await;
-            if let Some(directory) = &self.settings.data_dir
-                && let Stopped::NameConflict(_) = agent.node.stopped().await
-                && let Err(error) = thane_order::mark_replaced(directory.as_ref())
-            {
-                warn!(target: "agent", "cannot record that this voter was replaced: {error}");
-            }
+        if let Some(directory) = &self.settings.data_dir
+            && let Stopped::NameConflict(_) = agent.node.stopped().await
+            && let Err(error) = thane_order::internal::mark_replaced(directory.as_ref())
+        {
+            warn!(target: "agent", "cannot record that this voter was replaced: {error}");
         }
         server.shutdown().await;
         access.stop().await;

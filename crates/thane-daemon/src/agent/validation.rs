@@ -7,7 +7,8 @@ use std::{env, fs};
 use thane::Key;
 use thane_api::exposure::Exposure;
 use thane_dns::Zone;
-use thane_order::{Order, StartError};
+use thane_order::Raft;
+use thane_order::internal::{StartError, check_settings};
 use thane_services::Registry;
 use thane_term::{host, hostport, unix_socket};
 
@@ -350,11 +351,11 @@ fn check_voters(settings: &Settings) -> Result<(), StartError> {
     if voters.is_empty() {
         return Ok(());
     }
-    let mut order = Order::voters(voters).groups(*groups);
+    let mut order = Raft::voters(voters).groups(*groups);
     if let Some(folder) = &settings.data_dir {
         order = order.data_dir(folder);
     }
-    order.check(&node_name(settings))
+    check_settings(&order, &node_name(settings))
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub(crate) async fn fetch(
     timeout: Duration,
 ) -> Result<Excerpt, CallError> {
     let response = node
-        .call(member, HISTORY_SERVICE, wire::encode(request), timeout)
+        .call_service(member, HISTORY_SERVICE, wire::encode(request), timeout)
         .await?;
     let mut excerpt: Excerpt = serde_json::from_slice(&response)
         .map_err(|error| CallError::Failed(Error::internal(error.to_string())))?;

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use serde_json::Value;
 use thane::ErrorKind;
 use thane::access::Principal;
-use thane_api::quorum::Outlook;
+use thane::voters::quorum::Outlook;
 use thane_http::{ApiError, BoxFuture, Control, RaftServer, RaftStatus, Snapshot};
 use thane_wire::rpc::{OrderStatus, OrderVoter, Reload, RestoreBackup, VoterState};
 

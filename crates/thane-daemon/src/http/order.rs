@@ -2,8 +2,8 @@
 
 use axum::extract::Path;
 use thane::topics::authority::Change;
+use thane::voters::quorum::Outlook;
 use thane_api::documents::order::{MissingVoter, OrderDocument};
-use thane_api::quorum::Outlook;
 use thane_http::openapi::schema::{boolean, named};
 use thane_wire::rpc::{AdoptLog, Explain, ListSessions, OrderStatus};
 

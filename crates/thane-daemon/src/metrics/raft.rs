@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use thane::topics::authority::{Voter, VoterStatus};
+use thane::voters::quorum::distinct_voters;
 use thane::{Node, State};
-use thane_api::quorum::distinct_voters;
 
 use super::text::Text;
 

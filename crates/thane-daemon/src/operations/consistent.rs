@@ -133,7 +133,7 @@ impl Operation for WriteConsistentKeys {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let steps = checked_steps(self.edits, &cx).await?;
-        let written = cx.consistent_kv().await?.transact(steps).await;
+        let written = cx.consistent_kv().await?.transact_fenced(steps).await;
         Ok(written.map_err(failed_edit)?.iter().map(key).collect())
     }
 }

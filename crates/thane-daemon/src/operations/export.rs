@@ -102,7 +102,7 @@ struct Follower {
 impl Follower {
     /// Applies the next update. Returns false if the entries with this prefix are current.
     async fn advance(&mut self, entries: &mut BTreeMap<Arc<str>, Entry>) -> Result<bool, Error> {
-        let next = self.watch.next_event();
+        let next = self.watch.next();
         let Some(update) = (if self.is_complete {
             next.now_or_never()
         } else {

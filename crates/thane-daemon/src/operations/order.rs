@@ -1,42 +1,15 @@
 //! The voters: their state, and changes to them.
 
 mod adoption;
-mod status;
 
-use std::time::Duration;
-
+use thane::Error;
 use thane::access::{Kind, Level};
-use thane::topics::authority::{Answer, Card, Change, Question};
-use thane::{CollectExt, Error, ErrorCode, ErrorKind, Node};
-use thane_api::quorum::is_unreached_leader;
-use thane_wire::rpc::{AdoptLog, ChangeOrder, OrderStatus, OrderVoter, VoterState};
-use tokio::task::JoinSet;
-use tokio::time::Instant;
+use thane::topics::authority::Change;
+use thane::voters::administration;
+pub(super) use thane::voters::administration::{card, voters};
+use thane_wire::rpc::{AdoptLog, ChangeOrder, OrderStatus, OrderVoter};
 
-use self::status::status_of;
 use super::{Context, Operation, View};
-
-/// Maximum time for a leadership transfer, including retries if a different voter wins the
-/// election.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval at which to poll for the current leader.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-pub(super) async fn card(node: &Node) -> Result<Card, Error> {
-    if let Some(card) = node.authority().await? {
-        return Ok(card);
-    }
-    Err(match node.missing_authority().await {
-        Some(why) => Error::unavailable(format!("total order is unavailable: {why}")),
-        None if !node.topics_freshness().is_loaded() => Error::unavailable(
-            "the voters are not known yet, because this agent is still joining; try again",
-        ),
-        None => Error::disabled(
-            "this cluster has no voters; to use this command, start three agents with -voters and \
-             -data-dir",
-        ),
-    })
-}
 
 impl Operation for OrderStatus {
     type Output = Vec<OrderVoter>;
@@ -51,19 +24,6 @@ impl Operation for OrderStatus {
     }
 }
 
-/// Collects the status that each voter of each group reports.
-pub(super) async fn voters(node: &Node) -> Result<Vec<OrderVoter>, Error> {
-    let card = card(node).await?;
-    let mut groups = JoinSet::new();
-    for group in 0..card.groups {
-        let node = node.clone();
-        let card = card.clone();
-        groups.spawn(async move { (group, status_of(&node, &card, group).await) });
-    }
-    let groups = groups.join_all().await.into_iter().collect_map();
-    Ok(groups.into_values().flatten().collect())
-}
-
 /// Adds or removes a voter, or transfers the leadership, in all groups.
 #[derive(Debug)]
 pub(crate) struct ChangeVoters(pub(crate) Change);
@@ -74,21 +34,7 @@ impl Operation for ChangeVoters {
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Write));
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let node = cx.node();
-        let card = card(node).await?;
-        for group in 0..card.groups {
-            match &self.0 {
-                Change::Lead(member) => lead(node, &card, group, member).await?,
-                change @ Change::Add(member) => {
-                    if let Err(error) = change_voters(node, &card, group, change).await {
-                        return Err(explain_failed_add(node, member, error).await);
-                    }
-                }
-                change @ Change::Remove(_) => change_voters(node, &card, group, change).await?,
-                change @ Change::Resize(_) => return ask(node, group, change).await,
-            }
-        }
-        Ok(())
+        administration::change(cx.node(), &self.0).await
     }
 }
 
@@ -116,143 +62,5 @@ impl Operation for ChangeOrder {
             }
         };
         ChangeVoters(change).run(cx).await
-    }
-}
-
-/// The leader cannot distinguish an unresponsive member from a name that does not exist.
-async fn explain_failed_add(node: &Node, name: &str, error: Error) -> Error {
-    if error.kind() == ErrorKind::Unreachable
-        && node
-            .members()
-            .await
-            .iter()
-            .all(|member| *member.name != *name)
-    {
-        Error::coded(ErrorCode::UnknownMember, error.message())
-    } else {
-        error
-    }
-}
-
-/// Adds or removes a voter. If a leader has stopped before it responded, the new leader's list
-/// shows the outcome.
-async fn change_voters(node: &Node, card: &Card, group: u32, change: &Change) -> Result<(), Error> {
-    match ask(node, group, change).await {
-        Err(error) if error.kind() == ErrorKind::InDoubt => {
-            if has_taken_effect(change, &status_of(node, card, group).await) {
-                Ok(())
-            } else {
-                Err(error)
-            }
-        }
-        result => result,
-    }
-}
-
-fn has_taken_effect(change: &Change, voters: &[OrderVoter]) -> bool {
-    let state = |name: &str| {
-        voters
-            .iter()
-            .find(|voter| voter.member == name)
-            .map(|voter| &voter.state)
-    };
-    // A follower's list may include a change that is not committed.
-    voters
-        .iter()
-        .any(|voter| voter.state == VoterState::Leads && !is_unreached_leader(voter))
-        && match change {
-            Change::Add(name) => {
-                state(name).is_some_and(|it| *it == VoterState::Follows || *it == VoterState::Leads)
-            }
-            Change::Remove(name) => state(name).is_none(),
-            Change::Lead(_) | Change::Resize(_) => false,
-        }
-}
-
-async fn ask(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
-    let answer = node
-        .ask_authority(group, &Question::Change(change.clone()))
-        .await;
-    match answer? {
-        Answer::Done => Ok(()),
-        Answer::Busy => Err(Error::overloaded(
-            "the voters are too busy to apply the change; try again",
-        )),
-        other => Err(Error::internal(format!(
-            "unexpected response from the voters: {other:?}; this is a bug in Thane, please report \
-             it"
-        ))),
-    }
-}
-
-/// Makes a voter the leader. A leader can only step down: another voter may be elected first, and
-/// is then asked to step down in turn.
-async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), Error> {
-    let until = Instant::now() + TRANSFER_TIMEOUT;
-    loop {
-        let asked = ask(node, group, &Change::Lead(member.to_owned())).await;
-        let voters = loop {
-            let voters = status_of(node, card, group).await;
-            if voters.iter().any(|voter| voter.state == VoterState::Leads) || Instant::now() > until
-            {
-                break voters;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        };
-        let Some(leader) = voters
-            .iter()
-            .find(|voter| voter.state == VoterState::Leads)
-            .map(|it| it.member.as_str())
-        else {
-            return Err(Error::in_doubt(format!(
-                "{member} did not become the leader, and there is currently no leader; see 'thane \
-                 voters status'"
-            )));
-        };
-        if leader == member {
-            return Ok(());
-        }
-        let can_lead = voters
-            .iter()
-            .any(|voter| voter.member == member && voter.state == VoterState::Follows);
-        if !can_lead || Instant::now() > until {
-            let why = asked
-                .err()
-                .unwrap_or_else(|| Error::unavailable(format!("{member} was not elected")));
-            let message = format!("the leader is {leader}, not {member}: {why}");
-            return Err(why.with_message(message));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_leader_can_confirm_a_change() {
-        let voters = |states: &[&str]| -> Vec<OrderVoter> {
-            let voter = |(name, state): (char, &&str)| OrderVoter {
-                member: name.into(),
-                state: (*state).into(),
-                ..OrderVoter::default()
-            };
-            ('a'..).zip(states).map(voter).collect()
-        };
-        for (states, is_added, is_removed) in [
-            (&["leads", "follows"][..], true, false),
-            (&["leads", "learns"], false, false),
-            (&["leads"], false, true),
-            (&["follows", "follows"], false, false),
-            (&["follows"], false, false),
-        ] {
-            let outcome = |change| has_taken_effect(&change, &voters(states));
-            assert_eq!(outcome(Change::Add("b".into())), is_added, "{states:?}");
-            assert_eq!(
-                outcome(Change::Remove("b".into())),
-                is_removed,
-                "{states:?}"
-            );
-        }
     }
 }

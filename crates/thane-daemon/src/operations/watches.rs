@@ -34,7 +34,7 @@ impl Updates {
     async fn next(&mut self) -> Result<KeyUpdate, Error> {
         Ok(match self {
             Self::Selected(watch) => watch.next().await?,
-            Self::Store(watch) => match watch.next_event().await.ok_or(CommandError::Stopped)? {
+            Self::Store(watch) => match watch.next().await.ok_or(CommandError::Stopped)? {
                 KvEvent::Put(stored) => KeyUpdate::Is(entry(&stored)),
                 KvEvent::Deleted(key) => KeyUpdate::Gone(key.to_string()),
                 KvEvent::Synced => KeyUpdate::Complete,

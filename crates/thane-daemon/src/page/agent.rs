@@ -341,7 +341,7 @@ async fn record_keys(node: Node, log: Arc<ChangeLog>) {
         let Ok(mut watch) = node.kv().watch_for_display() else {
             return;
         };
-        let (key, action) = match watch.next_event().await {
+        let (key, action) = match watch.next().await {
             None => return,
             Some(KvEvent::Put(entry)) => (entry.key, "put"),
             Some(KvEvent::Deleted(key)) => (key, "delete"),

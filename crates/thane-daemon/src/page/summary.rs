@@ -9,9 +9,9 @@ use serde::Serialize;
 use thane::kv::Status;
 use thane::sync::lock;
 use thane::task::boxed;
+use thane::voters::quorum::Outlook;
 use thane::{CollectExt, Freshness};
 use thane_api::doctor::FindingEntry;
-use thane_api::quorum::Outlook;
 use thane_term::format::json_line;
 
 use thane_wire::rpc::{OrderVoter, Topic};

@@ -15,7 +15,7 @@ use serde_json::json;
 use thane::Node;
 use thane::consistent::{ConsistentKv, Session, SessionId, Step};
 use thane::testing::Network;
-use thane_order::Order;
+use thane_order::Raft;
 use thane_sim::SimRng;
 use thane_test_support::seeds;
 use tokio::task::JoinSet;
@@ -41,7 +41,7 @@ struct Cluster {
     agent: Agent,
     admission: Admission,
     kv: ConsistentKv,
-    _voter: (Node, Order),
+    _voter: Node,
     _network: Network,
 }
 
@@ -53,8 +53,8 @@ impl Cluster {
             let builder = Node::builder().name(name).test_network(&network);
             builder.seeds(["a"]).locks(true)
         };
-        let voter = Order::voters(["a"]).data_dir(network.data_dir("a"));
-        let voter = voter.start_node(builder("a")).await.unwrap();
+        let voter = Raft::voters(["a"]).data_dir(network.data_dir("a"));
+        let voter = builder("a").consensus(voter).start().await.unwrap();
 
         let agent = Agent::start_from(builder("far"), KeysFrom::Order).await;
         let node = agent.api.node().clone();

@@ -231,7 +231,7 @@ fn has_arrived(index: &Index, wanted: &Registration) -> bool {
 async fn forward(node: &Node, member: &str, body: &[u8]) -> Result<(), ApiError> {
     let request = Bytes::from([&[Action::Register as u8], body].concat());
     let response = node
-        .call(member, CATALOG_SERVICE, request, FORWARD_TIMEOUT)
+        .call_service(member, CATALOG_SERVICE, request, FORWARD_TIMEOUT)
         .await;
     let response = response.map_err(|error| {
         ApiError::internal(format!(

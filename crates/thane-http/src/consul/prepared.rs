@@ -198,7 +198,7 @@ struct QueryChanges(thane::kv::Watch);
 
 impl Changes for QueryChanges {
     async fn changed(&mut self) {
-        if self.0.next_event().await.is_none() {
+        if self.0.next().await.is_none() {
             // The node has stopped.
             std::future::pending::<()>().await;
         }

@@ -7,16 +7,18 @@ mod topic_budget;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use thane_core::cells::Cell;
-use thane_core::{Capabilities, Config, ConfigError};
+use thane_core::{Capabilities, Config, ConfigError, Error};
 
 pub(super) use self::assemble::start;
 use super::Builder;
 use crate::access::OperatorPublicKey;
+use crate::consensus::Consensus;
 use crate::error::StartError;
 use crate::identity::{self, JoinToken, Mode};
+use crate::node::Node;
 use crate::storage::Storage;
 
 #[derive(Default)]
@@ -38,6 +40,7 @@ pub(super) struct BuiltIn {
     is_insecure: bool,
     voters: Option<Vec<String>>,
     expected_voters: Vec<String>,
+    consensus: Option<Box<dyn Consensus>>,
     operator_keys: Vec<OperatorPublicKey>,
     identity: identity::Settings,
     storage: Option<Box<dyn Storage>>,
@@ -145,12 +148,13 @@ impl Builder {
         self
     }
 
-    /// Names the voters that the node is configured with. Until a majority of them is alive, replicas
-    /// that have never caught up do not begin a new cluster.
-    #[doc(hidden)]
-    pub fn expect_voters(mut self, names: &[String]) -> Self {
-        self.built_in.expected_voters = names.to_vec();
-        self
+    /// Lets the node run a voter, and enables [locks](Builder::locks). Pass a `thane_order::Raft`. Every
+    /// member can use the same settings: one that they do not name becomes a voter only if it is
+    /// [added](crate::voters::Voters::add). The voter stops with the node. Default: none.
+    pub fn consensus(mut self, consensus: impl Consensus) -> Self {
+        self.built_in.expected_voters = consensus.first_voters().to_vec();
+        self.built_in.consensus = Some(Box::new(consensus));
+        self.locks(true)
     }
 
     /// Makes the node a gateway. If a cell has gateways, only they connect to other cells, and they
@@ -169,17 +173,53 @@ impl Builder {
         self
     }
 
-    /// Sets where the node persists its topics and their messages, its key-value store and its
-    /// signing key across restarts. The `thane-storage` crate provides a directory-backed
-    /// implementation. Default: in memory, so members that verify signing keys see each restart as
-    /// a different member.
+    /// Sets where the node persists its topics, its store and its signing key across restarts. In a
+    /// `thane_storage::DataDir`, it also remembers its members. Default: in memory, so members that
+    /// verify signing keys see each restart as a different member.
     pub fn storage(mut self, storage: impl Storage) -> Self {
         self.built_in.storage = Some(Box::new(storage));
         self
     }
 }
 
+/// What remains to be started once the node runs.
+pub(super) struct Pending {
+    consensus: Option<Box<dyn Consensus>>,
+    directory: Option<PathBuf>,
+}
+
+impl Pending {
+    pub(super) fn start(self, node: &Node) -> Result<(), Error> {
+        let Some(consensus) = self.consensus else {
+            return Ok(());
+        };
+        node.expect_voters(consensus.first_voters());
+        let closed = consensus.attach(&node.downgrade(), self.directory.as_deref())?;
+        if let Ok(mut slot) = node.inner.voter_closed.try_lock() {
+            *slot = Some(closed);
+        }
+        Ok(())
+    }
+}
+
 impl BuiltIn {
+    /// Opens the storage that the voter's settings name, and takes those settings.
+    pub(super) fn prepare(&mut self) -> Result<Pending, Error> {
+        let consensus = self.consensus.take();
+        if let Some(consensus) = consensus.as_ref().filter(|_| self.storage.is_none()) {
+            self.storage = consensus.open_storage()?;
+        }
+        let directory = self.directory().map(Path::to_owned);
+        Ok(Pending {
+            consensus,
+            directory,
+        })
+    }
+
+    pub(super) fn directory(&self) -> Option<&Path> {
+        self.storage.as_ref()?.directory()
+    }
+
     pub(super) fn uses_disk(&self) -> bool {
         self.storage.is_some() || self.identity.mode != Mode::Off
     }

@@ -29,7 +29,7 @@ impl Builder {
         let (node, events) = self.start_here().await?;
         let inner = Arc::downgrade(&node.inner);
         // A node whose handles were all dropped stops on its own.
-        machine.started(move || _ = inner.upgrade().map(|inner| inner.stop.send_replace(true)));
+        machine.started(move || _ = inner.upgrade().map(|inner| inner.request_stop()));
         Ok((node, events))
     }
 }

@@ -7,7 +7,9 @@
 )]
 
 use std::net::SocketAddr;
-use thane_core::{Config, Input, Seed, Time};
+use std::path::Path;
+
+use thane_core::{Config, Error, Input, Seed, Time};
 
 use super::Builder;
 use crate::driver::events::Events;
@@ -21,7 +23,24 @@ use crate::task::boxed;
 #[derive(Debug, Default)]
 pub(super) struct BuiltIn;
 
+/// What remains to be started once the node runs.
+pub(super) struct Pending;
+
+impl Pending {
+    pub(super) fn start(self, _: &Node) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
 impl BuiltIn {
+    pub(super) fn prepare(&mut self) -> Result<Pending, Error> {
+        Ok(Pending)
+    }
+
+    pub(super) fn directory(&self) -> Option<&Path> {
+        None
+    }
+
     pub(super) fn uses_disk(&self) -> bool {
         false
     }
@@ -56,7 +75,7 @@ pub(super) fn start(
     files: Files,
 ) -> Result<(Node, Events), StartError> {
     let registry = Registry::new(core.host.clone(), AdmissionState::default());
-    let (inner, events, driver) = driver::prepare(core, transport, None, files, None, registry)?;
+    let (node, events, driver) = driver::prepare(core, transport, None, files, None, registry)?;
     tokio::spawn(boxed(driver));
-    Ok((Node { inner }, events))
+    Ok((node, events))
 }

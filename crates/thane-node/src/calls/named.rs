@@ -33,6 +33,8 @@ pub struct Request {
     pub role: Option<Role>,
     /// The request body.
     pub body: Bytes,
+    /// The node that serves the call, as a [weak](Node::downgrade) handle.
+    pub node: Node,
 }
 
 /// The body of a named call.
@@ -130,14 +132,17 @@ impl Drop for Running {
 }
 
 impl Node {
-    /// Handles the [calls](Node::call_named) with this name until the node stops, replacing any
+    /// Handles the [calls](Node::call) with this name until the node stops, replacing any
     /// previous handler. See [`calls`](crate::calls) for an example.
     ///
     /// Each call runs as a task on the current Tokio runtime, or on the node's if there is none. Up
     /// to [`QUEUE_MAX`] calls to one name run concurrently, and further callers get
-    /// [`CallError::Busy`]. A task is canceled when its caller's timeout has passed. A handler that
-    /// holds a [`Node`] keeps it running until [`Node::shutdown`]. A stopping node lets running calls
-    /// finish, including their writes, and responds to new ones with [`CallError::Busy`].
+    /// [`CallError::Busy`]. A task is canceled when its caller's timeout has passed. A stopping node
+    /// lets running calls finish, including their writes, and responds to new ones with
+    /// [`CallError::Busy`].
+    ///
+    /// The handler reaches its node through [`Request::node`], which does not keep the node running.
+    /// Neither does a handle from [`Node::downgrade`].
     ///
     /// # Errors
     /// [`Disabled`](ErrorKind::Disabled) on a node without
@@ -166,6 +171,7 @@ impl Node {
         let stopped = self.inner.stopped.clone();
         let timers = self.inner.runtime.clone();
         let gate = self.optional_feature::<StopGate>();
+        let node = self.downgrade();
         let start = move |call: Call, timeout| {
             // Dropping the call reports that this member is busy.
             let permit = Arc::clone(&permits).try_acquire_owned().ok();
@@ -177,6 +183,7 @@ impl Node {
                 caller: call.by.clone(),
                 role: call.role,
                 body: call.body.clone(),
+                node: node.clone(),
             };
             let handler = Arc::clone(&handler);
             let mut stopped = stopped.clone();
@@ -211,7 +218,7 @@ impl Node {
     /// # Errors
     /// [`CallError::Failed`] with the handler's error, or [`CallError::UnknownName`] if the member
     /// has no such handler. The other variants mean that there was no response.
-    pub async fn call_named(
+    pub async fn call(
         &self,
         member: &str,
         name: &str,
@@ -233,7 +240,10 @@ impl Node {
             );
             return Err(CallError::Rejected(Error::invalid(message)));
         }
-        match self.call(member, NAMED_SERVICE, request, timeout).await {
+        match self
+            .call_service(member, NAMED_SERVICE, request, timeout)
+            .await
+        {
             Ok(response) => decode(&response).map_err(CallError::Failed),
             Err(CallError::NoService(member)) => Err(CallError::UnknownName {
                 member,

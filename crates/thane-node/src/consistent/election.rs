@@ -11,6 +11,7 @@ use super::{
     Changes, ConsistentError, ConsistentKv, Lock, LockOptions, Part, Scope, Usage, lock_parts,
 };
 use crate::Freshness;
+use crate::in_flight::{InFlight, stream_of};
 use crate::node::Node;
 use crate::{CommandError, Error};
 
@@ -43,14 +44,21 @@ pub struct Leader {
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug)]
+///
+/// As a stream, it yields the results of [`Election::changed`].
+#[derive(Debug, Clone)]
 pub struct Election {
     kv: ConsistentKv,
     key: Arc<str>,
     changes: Changes,
     /// Whether the replica was current when [`Election::changed`] last returned.
     was_current: bool,
+    in_flight: InFlight<(Self, Result<Option<Leader>, Error>)>,
 }
+
+stream_of!(Election, Option<Leader>, |election| election
+    .changed()
+    .await);
 
 impl Election {
     /// Opens the election with this name.
@@ -67,6 +75,7 @@ impl Election {
             key,
             changes,
             was_current: true,
+            in_flight: InFlight::default(),
         })
     }
 
@@ -130,14 +139,5 @@ impl Election {
 
     fn is_current(&self) -> bool {
         self.kv.freshness() == Freshness::Current
-    }
-
-    /// Like [`Election::changed`], but returns `None` if the node has stopped.
-    pub async fn next_leader(&mut self) -> Option<Leader> {
-        if self.changed().await.is_err() {
-            // Callers loop until there is a leader, and would otherwise spin.
-            self.kv.node().pause(RETRY).await;
-        }
-        self.leader()
     }
 }

@@ -399,7 +399,7 @@ impl Follower {
             }
         } else if self.voters.is_empty() {
             let problem = "there are no voters; start agents with -voters and a -data-dir, or \
-                           embed voters with Order::voters";
+                           embed voters with Builder::consensus";
             self.fail(Error::unavailable(problem), None, now);
             self.review_at = now + PAUSE;
         }

@@ -26,7 +26,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(60);
 /// A session owned by this process. Dropping it ends the session.
 #[derive(Debug)]
 pub(super) struct Lease {
-    kv: ConsistentKv,
+    pub(super) kv: ConsistentKv,
     pub(super) session: SessionId,
     duration: Duration,
     /// When the last successful renewal was sent, according to [`now`]. The channel closes when the

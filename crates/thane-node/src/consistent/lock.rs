@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::consistent::{ConsistentStore, Holder, Why};
+use thane_core::consistent::{ConsistentStore, Holder, Pair, Step, Why};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -96,11 +96,14 @@ impl LockOptions {
 /// Locks are fair: waiters get the lock in the order in which they requested it.
 ///
 /// A process that pauses for longer than the lease resumes without knowing that it has lost the
-/// lock. Send the [fencing token](Lock::fence) with each write, and have the storage reject tokens
-/// lower than the highest that it has seen.
+/// lock, and a write whose future was dropped can still arrive. Write consistent keys through the lock,
+/// for example with [`Lock::put`], which takes effect only while it is held. For any other storage, send
+/// the [fencing token](Lock::fence) with each write, and have the storage reject tokens lower than the
+/// highest that it has seen.
 #[derive(Debug)]
 pub struct Lock {
     lease: Lease,
+    key: Arc<str>,
     fence: u64,
     /// Closes when the lock is lost.
     held: watch::Receiver<()>,
@@ -144,6 +147,50 @@ impl Lock {
         self.fence
     }
 
+    /// Sets a consistent key, unless the lock is no longer held when the voters apply the write.
+    ///
+    /// # Errors
+    /// See [`Lock::transact`].
+    pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<Pair, Error> {
+        let value = value.into();
+        let step = Step::Put {
+            key: key.into(),
+            value: value.clone(),
+            flags: 0,
+            expects: None,
+        };
+        let written = self.transact(vec![step]).await?.pop();
+        Ok(Pair {
+            value,
+            ..written.ok_or(ConsistentError::OutcomeUnknown)?
+        })
+    }
+
+    /// Deletes a consistent key, unless the lock is no longer held when the voters apply the deletion.
+    ///
+    /// # Errors
+    /// See [`Lock::transact`].
+    pub async fn delete(&self, key: &str) -> Result<(), Error> {
+        let step = Step::Delete {
+            key: key.into(),
+            expects: None,
+        };
+        self.transact(vec![step]).await.map(drop)
+    }
+
+    /// Like [`ConsistentKv::transact`], but the steps take effect only if the lock is still held when
+    /// the voters apply them. They never follow a write of the next holder, even if the future is dropped.
+    ///
+    /// # Errors
+    /// The code [`LockLost`](crate::ErrorCode::LockLost) if the lock is no longer held. See also
+    /// [`ConsistentKv::transact`].
+    pub async fn transact(&self, steps: Vec<Step>) -> Result<Vec<Pair>, Error> {
+        let Lease { kv, session, .. } = &self.lease;
+        Ok(kv
+            .transact_holding(Arc::clone(&self.key), *session, steps)
+            .await?)
+    }
+
     /// Whether the lock is lost.
     pub fn is_lost(&self) -> bool {
         // A late renewal must not take the answer back.
@@ -161,8 +208,9 @@ impl Lock {
     ///
     /// This also completes when the node begins to [leave](Node::leave) or to
     /// [shut down](Node::shutdown). The lock then stays taken until this handle is dropped.
-    pub async fn lost(&self) {
-        _ = self.held.clone().changed().await;
+    pub fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut held = self.held.clone();
+        async move { _ = held.changed().await }
     }
 
     /// Releases the lock, and waits until the next waiter can acquire it.
@@ -228,6 +276,7 @@ pub(super) async fn acquire(
     }));
     Ok(Lock {
         lease,
+        key: Arc::clone(key),
         fence: holder.fence,
         held,
         _held: is_own.then(|| gate.locks.begin()),

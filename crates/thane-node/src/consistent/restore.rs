@@ -182,7 +182,7 @@ impl LeaderLink<'_> {
             let voter = self.next_voter().await?;
             let response = self
                 .node
-                .call(&voter, service(0), request.clone(), CALL_TIMEOUT)
+                .call_service(&voter, service(0), request.clone(), CALL_TIMEOUT)
                 .await;
             let reply = response
                 .map_err(|error| error.to_string())

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use thane_core::consistent::{Part, SessionId};
 use tokio::sync::watch;
 
+use crate::in_flight::{InFlight, stream_of};
 use crate::sync::lock;
 
 /// The keys that a watcher is interested in.
@@ -73,7 +74,7 @@ impl Scopes {
     pub(super) fn subscribe(&self, scope: Scope) -> Changes {
         let mut index = lock(&self.0);
         index.count_subscription();
-        Changes(match scope {
+        let changed = match scope {
             Scope::Key(key) => index.keys.entry(key).or_default().subscribe(),
             Scope::Prefix(prefix) => index
                 .prefixes
@@ -83,7 +84,11 @@ impl Scopes {
                 .or_default()
                 .subscribe(),
             Scope::Sessions => index.sessions.subscribe(),
-        })
+        };
+        Changes {
+            changed,
+            in_flight: InFlight::default(),
+        }
     }
 
     /// Reports the keys that have changed, and the sessions that were opened or have ended.
@@ -136,7 +141,12 @@ impl Scopes {
 /// A subscription to changes in a [`Scope`]. It survives voter restarts, changes of voters and
 /// restores.
 #[derive(Debug, Clone)]
-pub struct Changes(watch::Receiver<()>);
+pub struct Changes {
+    changed: watch::Receiver<()>,
+    in_flight: InFlight<(Self, Result<(), watch::error::RecvError>)>,
+}
+
+stream_of!(Changes, (), |changes| changes.changed.changed().await);
 
 impl Changes {
     /// Waits for the next change, or returns immediately if there was one since the last call.
@@ -144,7 +154,7 @@ impl Changes {
     ///
     /// It may also return without a change, for example after this member has loaded a snapshot.
     pub async fn next(&mut self) {
-        if self.0.changed().await.is_err() {
+        if self.changed.changed().await.is_err() {
             // The replica is gone, so the node has stopped.
             std::future::pending::<()>().await;
         }
@@ -181,7 +191,11 @@ mod tests {
         assert!(lock(&scopes.0).keys.len() <= 2 + SWEEP_INTERVAL_MIN);
         scopes.changed(&["app/é", "db/1"], &[]);
         for (changes, scope, is_woken) in watchers {
-            assert_eq!(changes.0.has_changed().unwrap(), is_woken, "{scope:?}");
+            assert_eq!(
+                changes.changed.has_changed().unwrap(),
+                is_woken,
+                "{scope:?}"
+            );
         }
     }
 }

@@ -3,7 +3,8 @@
 //! Any core input can be sent with [`Command::Submit`], so adding an input requires no change here.
 
 use thane_core::{
-    Answer, CommandError, Input, LifeState, Measurements, Node as Core, OpId, Outcome, Time,
+    Answer, CommandError, Input, LifeState, Measurements, Node as Core, OpId, Outcome, Rejoining,
+    Time,
 };
 use tokio::sync::oneshot;
 
@@ -55,6 +56,8 @@ pub(crate) enum Search {
         failed: Vec<(String, String)>,
         is_retrying: bool,
     },
+    /// No member of the previous run has responded yet.
+    Rejoining(Rejoining),
     /// The node has left.
     Left,
 }
@@ -154,7 +157,9 @@ impl Driver {
         if self.core.life_state() != LifeState::Alive {
             Search::Left
         } else if self.names.count() == 0 || self.core.has_joined() {
-            Search::Over
+            self.core
+                .rejoining()
+                .map_or(Search::Over, Search::Rejoining)
         } else if self.core.has_met_somebody() {
             Search::Exchanging
         } else {

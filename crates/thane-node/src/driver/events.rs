@@ -8,9 +8,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use futures_core::Stream;
 use thane_core::{Change, Coalescable, Member, MemberEventKind, UserEvent};
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -122,11 +126,11 @@ pub struct Missed {
     pub unreachable: Vec<Arc<str>>,
 }
 
-/// An event subscription. Drop it to unsubscribe. It does not keep the node running.
+/// An event subscription, which is also a stream. Drop it to unsubscribe. It does not keep the node running.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), thane::StartError> {
+/// # async fn main() -> Result<(), thane::Error> {
 /// use thane::Event;
 ///
 /// let (node, mut events) = thane::Node::builder().name("web-1").bind("127.0.0.1:0").start_with_events().await?;
@@ -148,19 +152,22 @@ impl Events {
     ///
     /// Cancel-safe: dropping the future loses no event.
     pub async fn next(&mut self) -> Option<Event> {
-        loop {
-            // Register for notification before checking, so that an event published in between is
-            // not missed.
-            let woken = self.queue.readable.notified();
-            match self.queue.take() {
-                Taken::Event(event) => return Some(event),
-                Taken::Ended => return None,
-                Taken::Nothing => {}
-                // The driver responds by adding a marker to this queue.
-                Taken::MarkerWanted => self.hub.marker_wanted.notify_one(),
-            }
-            woken.await;
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl Stream for Events {
+    type Item = Event;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Event>> {
+        match self.queue.take(cx.waker()) {
+            Taken::Event(event) => return Poll::Ready(Some(event)),
+            Taken::Ended => return Poll::Ready(None),
+            Taken::Nothing => {}
+            // The driver responds by adding a marker to this queue.
+            Taken::MarkerWanted => self.hub.marker_wanted.notify_one(),
         }
+        Poll::Pending
     }
 }
 
@@ -186,7 +193,6 @@ impl fmt::Debug for Events {
 #[derive(Debug, Default)]
 struct Queue {
     state: Mutex<QueueState>,
-    readable: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -196,6 +202,8 @@ struct QueueState {
     missed: u64,
     marker_wanted: bool,
     ended: bool,
+    /// The subscriber, while it waits.
+    reader: Option<Waker>,
 }
 
 enum Taken {
@@ -205,9 +213,20 @@ enum Taken {
     Ended,
 }
 
+fn wake_reader(mut state: MutexGuard<'_, QueueState>) {
+    let reader = state.reader.take();
+    drop(state);
+    if let Some(reader) = reader {
+        reader.wake();
+    }
+}
+
 impl Queue {
-    fn take(&self) -> Taken {
+    fn take(&self, reader: &Waker) -> Taken {
         let mut state = lock(&self.state);
+        if state.events.is_empty() {
+            state.reader = Some(reader.clone());
+        }
         match state.events.pop_front() {
             Some(event) => Taken::Event(event),
             None if state.ended => Taken::Ended,
@@ -229,8 +248,7 @@ impl Queue {
             return false;
         }
         state.events.push_back(event);
-        drop(state);
-        self.readable.notify_one();
+        wake_reader(state);
         true
     }
 
@@ -251,8 +269,7 @@ impl Queue {
             return;
         }
         state.ended |= at_the_end;
-        drop(state);
-        self.readable.notify_one();
+        wake_reader(state);
     }
 }
 

@@ -1,11 +1,14 @@
 //! Sending queries to members, and responding to theirs.
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_core::Stream;
 use thane_core::{Answer, Input, QueryEnd, QueryEvent, QueryParams, QueryReply, QueryToken, Time};
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -137,6 +140,14 @@ pub struct QueryReplies {
     dropped: Arc<AtomicU64>,
     /// Notifies the driver when the replies are dropped.
     abandoned: Arc<Notify>,
+}
+
+impl Stream for QueryReplies {
+    type Item = Reply;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
+        self.replies.poll_recv(cx)
+    }
 }
 
 impl QueryReplies {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use thane_core::{Cell, Member, Network, Node as Core};
@@ -16,9 +16,9 @@ use super::{AdmissionState, Command, IoCounters};
 use crate::address_watch::Addresses;
 use crate::host::Host;
 use crate::resolve::Resolver;
+use crate::task::Task;
 
-/// The state shared by all handles of one node. Dropping it with the last handle closes the
-/// driver's channels, which stops the driver.
+/// The state shared by all handles of one node.
 #[cfg_attr(
     not(feature = "layers"),
     expect(dead_code, reason = "only the handles of the layers read some fields")
@@ -39,7 +39,11 @@ pub(crate) struct Inner {
     /// See [`Node::revision`](crate::Node::revision).
     pub(crate) revision: Arc<AtomicU64>,
     pub(crate) commands: mpsc::Sender<Command>,
-    pub(crate) stop: watch::Sender<bool>,
+    /// Set to the reason once the driver must stop.
+    pub(crate) stop: watch::Sender<Option<Stopped>>,
+    pub(crate) owner: Weak<Owner>,
+    /// Completes once the node's voter has closed its files.
+    pub(crate) voter_closed: Mutex<Option<Task>>,
     pub(crate) stopped: watch::Receiver<Option<Stopped>>,
     /// The final state of the core, which remains readable after the node stops.
     pub(crate) last: Arc<OnceLock<Last>>,
@@ -56,6 +60,25 @@ pub(crate) struct Inner {
     pub(crate) is_disk_behind: Arc<AtomicBool>,
     pub(crate) disk_timer: Arc<crate::disk_writer::WriteTimer>,
     pub(crate) features: Features,
+}
+
+impl Inner {
+    pub(crate) fn request_stop(&self) {
+        request_stop(&self.stop, Stopped::Requested);
+    }
+}
+
+/// Shared by the handles that keep a node running. It stops the node when it is dropped.
+pub(crate) struct Owner(pub(super) watch::Sender<Option<Stopped>>);
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        request_stop(&self.0, Stopped::Dropped);
+    }
+}
+
+fn request_stop(stop: &watch::Sender<Option<Stopped>>, reason: Stopped) {
+    stop.send_modify(|first| _ = first.get_or_insert(reason));
 }
 
 /// The last state of a stopped node.

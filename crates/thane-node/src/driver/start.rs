@@ -11,11 +11,14 @@ use tokio::task::JoinSet;
 
 use super::events::{Events, Hub};
 use super::outputs::Failures;
-use super::{Driver, Files, Found, Inner, IoCounters, Last, Pause, Registry, Stopped, Transport};
+use super::{
+    Driver, Files, Found, Inner, IoCounters, Last, Owner, Pause, Registry, Stopped, Transport,
+};
 use crate::advertise;
 use crate::disk_writer::{DiskWriter, Keep};
 use crate::error::StartError;
 use crate::keyring_file::KeyringWriter;
+use crate::node::Node;
 use crate::notice_limit::NoticeLimit;
 use crate::recorded_node::RecordedNode;
 use crate::secure::{Secure, Tls};
@@ -27,7 +30,7 @@ const PACKET_BYTES_MAX: usize = 65_535;
 /// Maximum number of commands queued for the driver. Additional callers wait.
 pub(super) const COMMANDS_MAX: usize = 64;
 
-/// Sets up a driver on sockets that are already open. Returns the state for its handles, a
+/// Sets up a driver on sockets that are already open. Returns its first handle, a
 /// subscription to all its events, and the future that runs it. `storage` receives the records of
 /// Thane's own layers.
 pub(crate) fn prepare(
@@ -49,7 +52,7 @@ pub(crate) fn prepare(
         features,
         layers,
     }: Registry,
-) -> Result<(Arc<Inner>, Events, impl Future<Output = ()> + Send), StartError> {
+) -> Result<(Node, Events, impl Future<Output = ()> + Send), StartError> {
     let flush_max = core.config().tcp_timeout;
     let writer = DiskWriter::start(&host, files.records, None)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
@@ -59,7 +62,8 @@ pub(crate) fn prepare(
     let storage = DiskWriter::start(&host, storage, None)?;
     warn_of_openness(&core);
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
-    let (stop_in, stop) = watch::channel(false);
+    let (stop_in, stop) = watch::channel(None);
+    let owner = Arc::new(Owner(stop_in.clone()));
     let (stopped_in, stopped) = watch::channel(None);
     let hub = Arc::new(Hub::default());
     let events = hub.subscribe();
@@ -77,6 +81,8 @@ pub(crate) fn prepare(
         revision: core.revision(),
         commands: commands_in.clone(),
         stop: stop_in,
+        owner: Arc::downgrade(&owner),
+        voter_closed: Mutex::default(),
         stopped,
         last: Arc::clone(&last),
         hub: Arc::clone(&hub),
@@ -135,8 +141,9 @@ pub(crate) fn prepare(
         accept_notices: NoticeLimit::default(),
         must_stop: None,
     });
+    let owner = Some(owner);
     Ok((
-        inner,
+        Node { inner, owner },
         events,
         supervise(
             driver,

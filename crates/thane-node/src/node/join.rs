@@ -148,8 +148,8 @@ impl Node {
 
     /// Waits until the node has joined the cluster through its [seeds](crate::Builder::seeds): a
     /// member has responded and the two have exchanged state, including topic definitions. Messages
-    /// and keys may still be in transit. Returns immediately if the node has no seeds, or is its
-    /// own only seed.
+    /// and keys may still be in transit. A node without seeds, or that is its own only seed, waits only
+    /// for the members that it remembers from its previous run.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -187,7 +187,12 @@ impl Node {
                         seeds, failed, timeout,
                     )));
                 }
-                Search::Exchanging | Search::Alone { .. } => {}
+                Search::Rejoining(_) if is_late => {
+                    let why =
+                        format!("Failed to re-join any previously known node within {timeout:?}");
+                    return Err(JoinError::NoneContacted(vec![(String::new(), why)]));
+                }
+                Search::Exchanging | Search::Alone { .. } | Search::Rejoining(_) => {}
             }
             self.pause_until(Instant::now() + left.min(SEARCH_CHECK))
                 .await

@@ -3,7 +3,8 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
+use std::thread;
 use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -48,6 +49,16 @@ pub(crate) struct Tls {
     server: Arc<ServerConfig>,
 }
 
+/// Unless it is built with this variable, AWS-LC seeds its generator from CPU jitter at the first use.
+/// That takes about 40 ms, which the first handshake should not add to the node's thread.
+fn seed_generator(provider: &CryptoProvider) {
+    static SEEDING: Once = Once::new();
+    if option_env!("AWS_LC_SYS_NO_JITTER_ENTROPY").is_none() {
+        let generator = provider.secure_random;
+        SEEDING.call_once(|| _ = thread::Builder::new().spawn(|| generator.fill(&mut [0])));
+    }
+}
+
 impl Tls {
     /// Takes the seed of the member's key.
     pub(crate) fn new(seed: &[u8; 32]) -> Result<Self, Error> {
@@ -56,6 +67,7 @@ impl Tls {
             kx_groups: vec![kx_group::X25519],
             ..aws_lc_rs::default_provider()
         });
+        seed_generator(&provider);
         let verifier = Arc::new(AnyEd25519Key(provider.signature_verification_algorithms));
         let key = sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(
             [PRIVATE_KEY_PREFIX, seed].concat(),

@@ -305,7 +305,7 @@ impl PreparedQueries {
                 match self.delete_orphans(&consistent).await {
                     Ok(()) => tokio::select! {
                         biased;
-                        _ = queries.next_event() => {}
+                        _ = queries.next() => {}
                         () = sessions.next() => {}
                         // The first copy after a join does not wake the watch.
                         () = tokio::time::sleep(UPKEEP_INTERVAL) => {}

@@ -325,7 +325,7 @@ async fn members_that_departed_while_the_node_was_down_are_recorded_as_lost() {
     let mut core = thane_core::Node::new(config, thane_core::Seed::from(1), Time::ZERO).unwrap();
     core.restore(Time::ZERO, opened.log.restored("a"));
     let mut writer = opened.start().unwrap();
-    writer.previous.as_mut().unwrap().until = Instant::now();
+    writer.previous.as_mut().unwrap().until = tokio::time::Instant::now();
     writer.catch_up(&core);
     assert!(
         writer.previous.is_some(),

@@ -7,8 +7,11 @@
     reason = "the other build awaits the driver"
 )]
 
+use thane_core::{Node as Core, Time};
+
 use super::Step;
 use crate::node::Node;
+use crate::recorded_node::RecordedNode;
 
 impl Node {
     pub(super) async fn stop_taking_replicas(&self) {}
@@ -19,9 +22,13 @@ impl Node {
         Step::default()
     }
 
-    pub(super) async fn has_disk(&self) -> bool {
-        false
-    }
-
     pub(super) async fn hand_over_groups(&self) {}
+}
+
+pub(super) const fn has_disk(_: &Core) -> bool {
+    false
+}
+
+pub(super) fn last_step(_: &mut RecordedNode, _: Time) -> Step {
+    Step::default()
 }

@@ -1,7 +1,7 @@
 //! The protocol between members and the authority, the sequencer of topics with `order=total`.
 //!
 //! The `thane-order` crate implements the authority. Any member can send it requests with
-//! [`Node::call`](crate::Node::call).
+//! [`Node::call_service`](crate::Node::call_service).
 
 pub(crate) mod last_write;
 mod outcomes;

@@ -452,7 +452,7 @@ impl Node {
         unavailable(match self.missing_authority().await {
             Some(why) => format!("total order is not available yet: {why}"),
             None => "total order is not available yet; start three agents with -voters and a \
-                     -data-dir, or embed voters with Order::voters"
+                     -data-dir, or embed voters with Builder::consensus"
                 .to_owned(),
         })
     }

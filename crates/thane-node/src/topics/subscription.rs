@@ -1,10 +1,14 @@
 //! Subscriptions: reading a topic from a position onward.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use futures_core::Stream;
+use thane_core::Error;
 use thane_core::topics::command::{Cursor, Moved, StartAt, TopicAnswer, TopicCommand};
 use thane_core::topics::{Delivery, PortableCursor, VersionVector};
 use thane_core::{CommandError, ErrorKind};
@@ -14,6 +18,7 @@ use tokio::task::coop::unconstrained;
 
 use super::notifications::Notifications;
 use super::{Topic, unexpected};
+use crate::in_flight::InFlight;
 use crate::node::{Inner, Node};
 
 /// Maximum number of items and bytes that a subscription reads in one batch.
@@ -77,6 +82,8 @@ impl Topic {
             read: VecDeque::new(),
             cursor: Cursor::default(),
             seen: None,
+            in_flight: InFlight::default(),
+            has_failed: false,
         }
     }
 
@@ -111,6 +118,28 @@ pub struct Messages {
     cursor: Cursor,
     /// The version vector at that cursor, once it has been requested.
     seen: Option<VersionVector>,
+    /// The stream's wait for items, which returns the subscription that has read them ahead.
+    in_flight: InFlight<Result<Self, CommandError>>,
+    /// Whether the stream has yielded an error.
+    has_failed: bool,
+}
+
+/// Yields the results of [`Messages::next`], and ends after the first error or when the node stops.
+impl Stream for Messages {
+    type Item = Result<Delivery, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_failed {
+            return Poll::Ready(None);
+        }
+        let result = ready!(self.poll_read(cx));
+        self.has_failed = result.is_err();
+        Poll::Ready(match result {
+            Ok(()) => self.take_read().map(Ok),
+            Err(CommandError::Stopped) => None,
+            Err(error) => Some(Err(error.into())),
+        })
+    }
 }
 
 impl Messages {
@@ -123,20 +152,65 @@ impl Messages {
     /// does not exist or was deleted.
     pub async fn next(&mut self) -> Result<Delivery, CommandError> {
         loop {
-            if let Some((item, cursor)) = self.read.pop_front() {
-                self.has_read(&item, cursor);
+            if let Some(item) = self.take_read() {
                 return Ok(item);
             }
+            self.wait_for_items().await?;
+        }
+    }
+
+    fn take_read(&mut self) -> Option<Delivery> {
+        let (item, cursor) = self.read.pop_front()?;
+        self.has_read(&item, cursor);
+        Some(item)
+    }
+
+    /// Waits until there are items that were read ahead.
+    async fn wait_for_items(&mut self) -> Result<(), CommandError> {
+        loop {
             // Mark the notification as seen before reading, so that a message that arrives in
             // between is not missed.
             self.news.borrow_and_update();
-            if !self.read_on().await? {
-                self.news
-                    .changed()
-                    .await
-                    .map_err(|_stopped| CommandError::Stopped)?;
+            if self.read_on().await? {
+                return Ok(());
             }
+            let news = self.news.changed().await;
+            news.map_err(|_stopped| CommandError::Stopped)?;
         }
+    }
+
+    /// Like [`Messages::wait_for_items`], for the stream.
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), CommandError>> {
+        if !self.read.is_empty() {
+            return Poll::Ready(Ok(()));
+        }
+        ready!(self.poll_start(cx))?;
+        if self.in_flight.is_idle() {
+            let mut copy = Self {
+                node: self.node.clone(),
+                news: self.news.clone(),
+                topic: Arc::clone(&self.topic),
+                start: None,
+                read: VecDeque::new(),
+                seen: self.seen.clone(),
+                in_flight: InFlight::default(),
+                ..*self
+            };
+            self.in_flight
+                .begin(async move { copy.wait_for_items().await.map(|()| copy) });
+        }
+        *self = ready!(self.in_flight.poll(cx))?;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Finds out where the subscription starts.
+    fn poll_start(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), CommandError>> {
+        if let Some(start) = &mut self.start {
+            let found = ready!(Pin::new(start).poll(cx));
+            self.start = None;
+            self.from = found.map_err(|_runtime_ended| CommandError::Stopped)??;
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Waits for messages or gaps, and returns up to `most` of those available, each with the
@@ -191,6 +265,7 @@ impl Messages {
     pub async fn portable_cursor(&mut self) -> Result<PortableCursor, CommandError> {
         let cursor = self.cursor().await?;
         if self.seen.is_none() {
+            self.in_flight.cancel();
             self.seen = self.ask_to_resume(cursor.into(), (0, 0)).await?.start.read;
         }
         Ok(PortableCursor {
@@ -204,11 +279,8 @@ impl Messages {
         if !self.read.is_empty() {
             return Ok(true);
         }
-        if let Some(start) = &mut self.start {
-            let found = start.await;
-            self.start = None;
-            self.from = found.map_err(|_runtime_ended| CommandError::Stopped)??;
-        }
+        self.in_flight.cancel();
+        poll_fn(|cx| self.poll_start(cx)).await?;
         if let (StartAt::Cursor(cursor), Some(seen)) = (self.from, &self.seen) {
             self.read_unread(PortableCursor {
                 cursor,

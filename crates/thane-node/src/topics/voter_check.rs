@@ -22,8 +22,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Runs a check in the background. The core limits how many are in progress.
 pub(super) fn start(check: &Bytes, node: &Weak<Inner>) {
-    if let (Ok(check), Some(inner)) = (wire::decode(check), node.upgrade()) {
-        tokio::spawn(boxed(run(Node { inner }, check)));
+    if let (Ok(check), Some(node)) = (wire::decode(check), Node::upgrade(node)) {
+        tokio::spawn(boxed(run(node, check)));
     }
 }
 
@@ -48,7 +48,9 @@ async fn run(node: Node, check: VoterCheck) {
 async fn wait_until_working(node: &Node, voter: &str, voters: &[String]) {
     loop {
         let question = Question::Status.encode();
-        if let Ok(response) = node.call(voter, service(0), question, TIMEOUT).await
+        if let Ok(response) = node
+            .call_service(voter, service(0), question, TIMEOUT)
+            .await
             && let Ok(Answer::Status(status)) = Answer::decode(&response)
             && is_working(&status, voters)
         {

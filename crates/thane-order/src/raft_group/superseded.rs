@@ -37,7 +37,6 @@ pub(super) fn obsolete_log(name: &str) -> String {
 }
 
 /// Whether this node still has a log from before a recovery of the voters.
-#[doc(hidden)]
 pub async fn has_obsolete_log(node: &Node) -> bool {
     let Some(own) = status_of(node, 0, node.name(), STATUS_TIMEOUT).await else {
         return false;

@@ -16,8 +16,9 @@ use thane_test_support::wait_until_async;
 use thane_wire::wire;
 
 use super::*;
+use crate::internal::{RunningVoter, start_voter};
 use crate::types::{ANY_DISK, VoterRequest, VoterResponse};
-use crate::{Order, network};
+use crate::{Raft, network};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -25,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 struct Pair {
     voter: Node,
     member: Node,
-    _orders: [Order; 2],
+    _orders: [RunningVoter; 2],
     _directory: TempDir,
 }
 
@@ -48,7 +49,7 @@ impl Pair {
                 builder = builder.join_token(token);
             }
             let node = builder.start().await.unwrap();
-            let order = Order::voters(["voter"]).data_dir(own).start(&node).unwrap();
+            let order = start_voter(Raft::voters(["voter"]).data_dir(own), &node).unwrap();
             (node, order)
         };
         let (voter, first) = start("voter", role.map(|_| (Mode::Required, Role::Voter))).await;
@@ -77,7 +78,7 @@ impl Pair {
     async fn refuses(&self, request: impl Into<Bytes>) -> bool {
         let response = self
             .member
-            .call("voter", service(0), request, TIMEOUT)
+            .call_service("voter", service(0), request, TIMEOUT)
             .await
             .unwrap();
         matches!(Answer::decode(&response), Ok(Answer::Refused(reason)) if reason.contains("requires the role"))
@@ -190,7 +191,7 @@ async fn only_the_role_voter_can_change_the_voters_or_become_one() {
         .encode(ANY_DISK);
         let response = pair
             .member
-            .call("voter", network::service(0), invitation, TIMEOUT)
+            .call_service("voter", network::service(0), invitation, TIMEOUT)
             .await
             .unwrap();
         assert_eq!(
@@ -233,7 +234,7 @@ async fn a_member_that_poses_as_a_voter_is_never_asked() {
             tokio::spawn(async move { calls.next().await.unwrap().answer(Answer::Done.encode()) });
             let response = pair
                 .voter
-                .call("member", service, Question::Status.encode(), TIMEOUT)
+                .call_service("member", service, Question::Status.encode(), TIMEOUT)
                 .await;
             assert_eq!(response.is_ok(), is_asked, "{role:?}: {response:?}");
         }

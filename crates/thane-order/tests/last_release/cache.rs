@@ -15,19 +15,23 @@ use std::time::Duration;
 
 use thane::consistent::{Election, Lock};
 use thane::{Builder, Bytes, Error, MemberWatch, Node};
-use thane_order::Order;
+use thane_order::Raft;
 use tokio::sync::Mutex;
 
 struct Cache {
     node: Node,
     shards: MemberWatch,
-    voter: Order,
 }
 
 impl Cache {
     async fn start(builder: Builder, dir: &Path) -> Result<Self, Error> {
-        let voters = Order::voters(["a", "b", "c"]).data_dir(dir);
-        let (node, voter) = voters.start_node(builder.tag("role", "cache")).await?;
+        let voters = Raft::voters(["a", "b", "c"]).data_dir(dir);
+        // Upgrade step: replace `Order::voters(…).start_node(builder)` with `builder.consensus(Raft::voters(…)).start()`
+        let node = builder
+            .tag("role", "cache")
+            .consensus(voters)
+            .start()
+            .await?;
         let entries = Arc::new(Mutex::new(HashMap::new()));
         node.serve("cache.get", move |request| {
             get_local(Arc::clone(&entries), request.body)
@@ -36,7 +40,6 @@ impl Cache {
         Ok(Self {
             shards: node.watch_members(&[("role", "cache")]),
             node,
-            voter,
         })
     }
 
@@ -47,9 +50,10 @@ impl Cache {
             .iter()
             .max_by_key(|shard| hasher.hash_one((&shard.name, key)));
         let owner = owner.ok_or_else(|| Error::unavailable("no shard is alive"))?;
+        // Upgrade step: `Node::call_named` | `Node::call`
         Ok(self
             .node
-            .call_named(
+            .call(
                 &owner.name,
                 "cache.get",
                 key.to_owned(),
@@ -104,7 +108,7 @@ async fn main() -> Result<(), Error> {
         _ = tokio::signal::ctrl_c() => {}
     }
     cache.node.leave().await?;
-    cache.voter.stop().await;
+    cache.node.shutdown().await;
     Ok(())
 }
 

@@ -11,17 +11,16 @@ use std::error::Error;
 
 use thane::Node;
 use thane::consistent::Election;
-use thane_order::Order;
+use thane_order::Raft;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let dir = std::env::temp_dir().join(format!("thane-leader-{}", std::process::id()));
     let builder = |name| Node::builder().name(name).bind("127.0.0.1:0");
     // A real cluster has three voters.
-    let (ada, order) = Order::voters(["ada"])
-        .data_dir(&dir)
-        .start_node(builder("ada"))
-        .await?;
+    // Upgrade step: replace `Order::voters(…).start_node(builder)` with `builder.consensus(Raft::voters(…)).start()`
+    let raft = Raft::voters(["ada"]).data_dir(&dir);
+    let ada = builder("ada").consensus(raft).start().await?;
     let ben = builder("ben").locks(true).start().await?;
     ben.join(ada.local_addr()).await?;
 
@@ -44,7 +43,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let second = leadership_of_ben?.fence();
     println!("ben leads, with fencing token {second}");
     assert!(second > first.fence);
-    order.stop().await;
     ada.shutdown().await;
     std::fs::remove_dir_all(dir)?;
     Ok(())

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use thane::Node;
 use thane::consistent::Lock;
-use thane_order::Order;
+use thane_order::Raft;
 
 /// The resource that the lock protects. It remembers the highest fencing token, and rejects lower
 /// ones.
@@ -58,17 +58,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let folder = std::env::temp_dir().join(format!("thane-lock-{}", std::process::id()));
     std::fs::create_dir_all(&folder)?;
     let start = |name| Node::builder().name(name).bind("127.0.0.1:0").topics(true);
-    let ada = start("ada").start().await?;
+    // Upgrade step: replace `Order::voters(…).start_node(builder)` with `builder.consensus(Raft::voters(…)).start()`
+    let raft = Raft::voters(["ada"]).data_dir(&folder);
+    let ada = start("ada").consensus(raft).start().await?;
     let ben = start("ben").start().await?;
     ben.join(ada.local_addr()).await?;
-    // A real cluster has three voters.
-    let order = Order::voters(["ada"]).data_dir(&folder).start(&ada)?;
     let account = Arc::default();
-    let both = [ada, ben].map(|node| tokio::spawn(deposit(node, Arc::clone(&account))));
+    let both = [ada.clone(), ben].map(|node| tokio::spawn(deposit(node, Arc::clone(&account))));
     for one in both {
         one.await??;
     }
-    order.stop().await;
+    ada.shutdown().await;
     let mut account = account.lock().map_err(|error| error.to_string())?;
     assert_eq!(account.balance, 20);
     // A holder that was paused past the end of its lease is rejected.

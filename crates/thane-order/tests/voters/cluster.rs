@@ -10,7 +10,8 @@ use thane::topics::authority::{Answer, Change, Question, VoterStatus, service};
 use thane::topics::limits::{JUMP_UNIT, TOPICS_MAX};
 use thane::topics::{Delivery, SequencedBy, StartAt};
 use thane::{Node, Status};
-use thane_order::{Order, Settings, StartError, recover, seems_replaced};
+use thane_order::Raft;
+use thane_order::internal::{StartError, recover, seems_replaced, start_voter};
 use thane_test_support::{poll_async, wait_until_async};
 
 impl Member {
@@ -53,7 +54,7 @@ impl Member {
         let question = Question::Status.encode();
         let answer = self
             .node
-            .call(self.node.name(), service(0), question, PATIENCE)
+            .call_service(self.node.name(), service(0), question, PATIENCE)
             .await
             .ok()?;
         match Answer::decode(&answer) {
@@ -119,7 +120,7 @@ async fn allow_for_side_effects() {
 #[tokio::test(start_paused = true)]
 async fn all_members_read_the_same_order_even_after_all_were_killed() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     members[0]
         .node
@@ -170,7 +171,7 @@ async fn all_members_read_the_same_order_even_after_all_were_killed() {
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_publishers_get_an_error_or_continue_unordered() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let [a, b, c] = three(&net, &settings).await;
     a.node
         .create_topic("strict", [("order", "total")])
@@ -216,14 +217,14 @@ async fn without_a_quorum_publishers_get_an_error_or_continue_unordered() {
 #[tokio::test(start_paused = true)]
 async fn voters_can_be_changed_and_one_that_lost_its_disk_is_added_again() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let [a, b, c] = three(&net, &settings).await;
     a.node
         .create_topic("ledger", [("order", "total")])
         .await
         .unwrap();
     a.node.topic("ledger").publish("1").await.unwrap();
-    let d = Member::start(&net, "d", &Order::voters(["a", "b", "c"]), Some(&a.node)).await;
+    let d = Member::start(&net, "d", &Raft::voters(["a", "b", "c"]), Some(&a.node)).await;
     let change = async |change: Change| {
         assert_eq!(
             a.node.ask_authority(0, &Question::Change(change)).await,
@@ -263,7 +264,7 @@ async fn voters_can_be_changed_and_one_that_lost_its_disk_is_added_again() {
 #[tokio::test(start_paused = true)]
 async fn a_voter_can_be_removed_immediately_after_the_leader() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     members[0]
         .node
@@ -293,7 +294,7 @@ async fn a_voter_can_be_removed_immediately_after_the_leader() {
 
 /// Starts three voters with empty disks, and returns them with the only member that remembers their
 /// earlier log.
-async fn reinstalled_voters(net: &Network, settings: &Settings) -> ([Member; 3], Member) {
+async fn reinstalled_voters(net: &Network, settings: &Raft) -> ([Member; 3], Member) {
     let voters = three(net, settings).await;
     let witness = Member::start(net, "d", settings, Some(&voters[0].node)).await;
     witness
@@ -319,7 +320,7 @@ async fn reinstalled_voters(net: &Network, settings: &Settings) -> ([Member; 3],
 #[tokio::test(start_paused = true)]
 async fn reinstalled_voters_discard_their_new_log_when_a_member_remembers_the_old_one() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let (voters, witness) = reinstalled_voters(&net, &settings).await;
     witness
         .node
@@ -349,7 +350,7 @@ async fn reinstalled_voters_discard_their_new_log_when_a_member_remembers_the_ol
 #[tokio::test(start_paused = true)]
 async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let (voters, witness) = reinstalled_voters(&net, &settings).await;
     voters[0]
         .node
@@ -398,7 +399,7 @@ async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() 
 #[tokio::test(start_paused = true)]
 async fn one_voter_continues_after_the_others_are_permanently_lost() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     members[0]
         .node
@@ -457,7 +458,7 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
 #[tokio::test(start_paused = true)]
 async fn groups_share_the_work_and_long_messages_travel_ahead() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]).groups(3);
+    let settings = Raft::voters(["a", "b", "c"]).groups(3);
     let members = three(&net, &settings).await;
     let topic = [
         ("order", "total"),
@@ -494,7 +495,7 @@ async fn groups_share_the_work_and_long_messages_travel_ahead() {
 #[tokio::test(start_paused = true)]
 async fn a_rolled_back_publisher_continues_with_a_new_identity() {
     let net = Network::new(1);
-    let settings = Order::voters(["a"]);
+    let settings = Raft::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     a.node
         .create_topic("ledger", [("order", "total")])
@@ -534,24 +535,21 @@ async fn invalid_settings_are_rejected_with_advice() {
         .start()
         .await
         .unwrap();
-    let refused = |settings: Settings| settings.start(&node).unwrap_err();
+    let refused = |settings: Raft| start_voter(settings, &node).unwrap_err();
     assert_eq!(
-        refused(Order::voters(["a", "b", "c"])),
+        refused(Raft::voters(["a", "b", "c"])),
         StartError::NoFolder { name: "a".into() }
     );
     for (settings, problem) in [
-        (Order::voters(["a", "b", "b"]), "appears twice"),
+        (Raft::voters(["a", "b", "b"]), "appears twice"),
+        (Raft::voters(["b"]).groups(9), "invalid number of groups: 9"),
         (
-            Order::voters(["b"]).groups(9),
-            "invalid number of groups: 9",
-        ),
-        (
-            Order::voters((0..12).map(|it| it.to_string())),
+            Raft::voters((0..12).map(|it| it.to_string())),
             "12 voters are too many",
         ),
-        (Order::voters(["a,b"]), "contains a comma"),
+        (Raft::voters(["a,b"]), "contains a comma"),
         (
-            Order::voters(["a"]).data_dir("/proc/nowhere"),
+            Raft::voters(["a"]).data_dir("/proc/nowhere"),
             "/proc/nowhere",
         ),
     ] {
@@ -572,7 +570,7 @@ async fn invalid_settings_are_rejected_with_advice() {
 #[tokio::test(start_paused = true)]
 async fn a_reader_does_not_wait_for_the_messages_of_a_deleted_topic() {
     let net = Network::new(1);
-    let member = Member::start(&net, "a", &Order::voters(["a"]), None).await;
+    let member = Member::start(&net, "a", &Raft::voters(["a"]), None).await;
     member.takes_part().await;
     member
         .node
@@ -616,7 +614,7 @@ async fn use_and_delete(node: &Node, name: &str, payload: &'static str) {
 #[tokio::test(start_paused = true)]
 async fn a_single_member_delivers_only_the_new_messages_of_a_recreated_topic() {
     let net = Network::new(1);
-    let settings = Order::voters(["a"]);
+    let settings = Raft::voters(["a"]);
     let mut member = Member::start(&net, "a", &settings, None).await;
     member.takes_part().await;
     use_and_delete(&member.node, "batch", "first").await;
@@ -640,7 +638,7 @@ async fn a_single_member_delivers_only_the_new_messages_of_a_recreated_topic() {
 async fn a_topic_that_a_single_member_deleted_survives_in_the_cluster_that_it_joins() {
     for is_recreated in [false, true] {
         let net = Network::new(1);
-        let settings = Order::voters(["a"]);
+        let settings = Raft::voters(["a"]);
         let other = Node::builder()
             .name("b")
             .test_network(&net)
@@ -692,8 +690,8 @@ async fn a_topic_that_a_single_member_deleted_survives_in_the_cluster_that_it_jo
 #[tokio::test(start_paused = true)]
 async fn two_clusters_with_voters_do_not_merge() {
     let net = Network::new(1);
-    let one = three(&net, &Order::voters(["a", "b", "c"])).await;
-    let settings = Order::voters(["x", "y"]);
+    let one = three(&net, &Raft::voters(["a", "b", "c"])).await;
+    let settings = Raft::voters(["x", "y"]);
     let x = Member::start(&net, "x", &settings, None).await;
     let y = Member::start(&net, "y", &settings, Some(&x.node)).await;
     let plain = Node::builder()
@@ -737,7 +735,7 @@ async fn two_clusters_with_voters_do_not_merge() {
 #[tokio::test(start_paused = true)]
 async fn a_voter_reports_that_it_has_the_log_of_a_peer() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let [a, b, c] = three(&net, &settings).await;
     allow_for_log_ids().await;
     b.stop().await;
@@ -756,9 +754,9 @@ async fn a_voter_reports_that_it_has_the_log_of_a_peer() {
 #[tokio::test(start_paused = true)]
 async fn a_voter_remembers_another_cluster_only_until_it_has_a_quorum() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let [a, b, c] = three(&net, &settings).await;
-    let others = Order::voters(["x", "y"]);
+    let others = Raft::voters(["x", "y"]);
     let x = Member::start(&net, "x", &others, None).await;
     let _y = Member::start(&net, "y", &others, Some(&x.node)).await;
     allow_for_log_ids().await;
@@ -787,8 +785,8 @@ async fn a_voter_remembers_another_cluster_only_until_it_has_a_quorum() {
 #[tokio::test(start_paused = true)]
 async fn sole_voters_stay_apart_from_their_first_write_on() {
     let net = Network::new(1);
-    let a = Member::start(&net, "a", &Order::voters(["a"]), None).await;
-    let x = Member::start(&net, "x", &Order::voters(["x"]), None).await;
+    let a = Member::start(&net, "a", &Raft::voters(["a"]), None).await;
+    let x = Member::start(&net, "x", &Raft::voters(["x"]), None).await;
     let write = async |member: &Member| {
         let keys = member.node.consistent_kv().await.unwrap();
         keys.put("owner", member.node.name().to_owned())
@@ -807,8 +805,8 @@ async fn sole_voters_stay_apart_from_their_first_write_on() {
 #[tokio::test(start_paused = true)]
 async fn a_newcomer_with_an_address_in_each_cluster_joins_only_one() {
     let net = Network::new(1);
-    let one = three(&net, &Order::voters(["a", "b", "c"])).await;
-    let other = Member::start(&net, "x", &Order::voters(["x"]), None).await;
+    let one = three(&net, &Raft::voters(["a", "b", "c"])).await;
+    let other = Member::start(&net, "x", &Raft::voters(["x"]), None).await;
     other.takes_part().await;
     other
         .node
@@ -844,7 +842,7 @@ async fn a_newcomer_with_an_address_in_each_cluster_joins_only_one() {
 #[cfg_attr(debug_assertions, ignore = "long")]
 async fn a_single_member_delivers_a_topic_whose_earlier_deletion_is_forgotten() {
     let net = Network::new(1);
-    let member = Member::start(&net, "a", &Order::voters(["a"]), None).await;
+    let member = Member::start(&net, "a", &Raft::voters(["a"]), None).await;
     member.takes_part().await;
     for number in (0..=TOPICS_MAX).chain([0]) {
         use_and_delete(&member.node, &format!("job-{number}"), "work").await;

@@ -15,7 +15,8 @@ use thane::consistent::{
 };
 use thane::testing::Network;
 use thane::topics::authority::{Answer, Change, KEYS, Question};
-use thane_order::{Order, recover};
+use thane_order::Raft;
+use thane_order::internal::recover;
 use tokio::time::Instant;
 
 const LEASE: Duration = Duration::from_secs(2);
@@ -37,7 +38,7 @@ async fn other(net: &Network, name: &str, seed: &Node) -> Node {
 async fn the_first_write_needs_only_a_quorum() {
     for lost in 0..3 {
         let net = Network::new(1);
-        let mut members = Vec::from(three(&net, &Order::voters(["a", "b", "c"])).await);
+        let mut members = Vec::from(three(&net, &Raft::voters(["a", "b", "c"])).await);
         for Member { node, .. } in &members {
             until("the first election", async || {
                 node.has_caught_up_as_voter().await
@@ -54,7 +55,7 @@ async fn the_first_write_needs_only_a_quorum() {
 #[tokio::test(start_paused = true)]
 async fn a_lock_has_one_holder_in_the_whole_cluster() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     let d = other(&net, "d", &members[0].node).await;
     let nodes = [&members[0].node, &members[1].node, &d];
@@ -99,7 +100,7 @@ async fn a_lock_has_one_holder_in_the_whole_cluster() {
 #[tokio::test(start_paused = true)]
 async fn waiters_get_the_lock_in_order_with_four_commands_each() {
     let net = Network::new(1);
-    let settings = Order::voters(["a"]);
+    let settings = Raft::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     let b = other(&net, "b", &a.node).await;
     let kv = a.node.consistent_kv().await.unwrap();
@@ -139,7 +140,7 @@ async fn waiters_get_the_lock_in_order_with_four_commands_each() {
 #[tokio::test(start_paused = true)]
 async fn a_holder_learns_that_its_key_was_deleted_or_its_session_ended() {
     let net = Network::new(1);
-    let settings = Order::voters(["a"]);
+    let settings = Raft::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     let kv = a.node.consistent_kv().await.unwrap();
     let key = lock_key("job");
@@ -164,7 +165,7 @@ async fn a_holder_learns_that_its_key_was_deleted_or_its_session_ended() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
     let net = Network::new(1);
-    let settings = Order::voters(["a"]);
+    let settings = Raft::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     let b = other(&net, "b", &a.node).await;
     let c = other(&net, "c", &a.node).await;
@@ -204,7 +205,7 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
         second.leader().is_some_and(|leader| leader.value == "c")
     })
     .await;
-    assert!(second.next_leader().await.is_some());
+    assert!(second.changed().await.unwrap().is_some());
     c.shutdown().await;
     a.stop().await;
 }
@@ -212,7 +213,7 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
 #[tokio::test(start_paused = true)]
 async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_them() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     let kv = members[1].node.consistent_kv().await.unwrap();
     let first = kv.put("config", "1").await.unwrap();
@@ -262,7 +263,7 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
 #[tokio::test(start_paused = true)]
 async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     let fence = async |node: &Node| {
         let lock = Lock::acquire(node, "backup").await.unwrap();
@@ -305,7 +306,7 @@ async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
 #[tokio::test(start_paused = true)]
 async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
     let net = Network::new(1);
-    let settings = Order::voters(["a"]);
+    let settings = Raft::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     let b = other(&net, "b", &a.node).await;
     let kv = a.node.consistent_kv().await.unwrap();
@@ -355,7 +356,7 @@ async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
 #[tokio::test(start_paused = true)]
 async fn a_large_transaction_reaches_every_replica() {
     let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
+    let settings = Raft::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     let d = other(&net, "d", &members[0].node).await;
     let kv = d.consistent_kv().await.unwrap();
@@ -382,7 +383,7 @@ async fn a_large_transaction_reaches_every_replica() {
 #[tokio::test(start_paused = true)]
 async fn fencing_tokens_have_14_digits_until_a_backup_with_longer_ones_is_restored() {
     let net = Network::new(1);
-    let settings = Order::voters(["a"]);
+    let settings = Raft::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     let first = Lock::acquire(&a.node, "first").await.unwrap().fence();
     assert!(first < 10_u64.pow(14), "{first}");
@@ -401,7 +402,7 @@ async fn fencing_tokens_have_14_digits_until_a_backup_with_longer_ones_is_restor
 #[tokio::test(start_paused = true)]
 async fn nobody_writes_to_consistent_keys_by_hand() {
     let net = Network::new(1);
-    let settings = Order::voters(["a"]);
+    let settings = Raft::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     let lock = Lock::acquire(&a.node, "backup").await.unwrap();
     assert!(a.node.topics().await.unwrap().is_empty());

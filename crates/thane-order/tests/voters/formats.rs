@@ -6,7 +6,8 @@ use std::path::Path;
 use tempfile::tempdir;
 use thane::Node;
 use thane::topics::{Delivery, PublicKey, StartAt};
-use thane_order::{Order, StartError, recover};
+use thane_order::Raft;
+use thane_order::internal::{RunningVoter, StartError, recover, start_voter};
 
 /// Written by the first version, with `thane agent -node=first -order-voters=first -data-dir=...`.
 /// "v1", "v2" and "v3" were published to the topic `ledger`.
@@ -17,8 +18,8 @@ const KEY: PublicKey = [
     233, 206, 50, 244, 189, 190, 172, 81, 33, 102, 106, 168,
 ];
 
-fn start(folder: &Path, node: &Node) -> Result<Order, StartError> {
-    Order::voters(["first"]).data_dir(folder).start(node)
+fn start(folder: &Path, node: &Node) -> Result<RunningVoter, StartError> {
+    start_voter(Raft::voters(["first"]).data_dir(folder), node)
 }
 
 #[tokio::test]

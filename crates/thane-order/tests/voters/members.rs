@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use thane::Node;
 use thane::testing::Network;
-use thane_order::{Order, Settings};
+use thane_order::Raft;
+use thane_order::internal::{RunningVoter, start_voter};
 use thane_storage::DataDir;
 use thane_test_support::poll_async;
 
@@ -18,14 +19,14 @@ pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 
 pub(crate) struct Member {
     pub node: Node,
-    pub order: Order,
+    pub order: RunningVoter,
 }
 
 impl Member {
     pub(crate) async fn start(
         net: &Network,
         name: &str,
-        settings: &Settings,
+        settings: &Raft,
         seed: Option<&Node>,
     ) -> Self {
         let storage = DataDir::open(net.data_dir(name)).unwrap();
@@ -34,11 +35,7 @@ impl Member {
         if let Some(seed) = seed {
             node.join(seed.local_addr()).await.unwrap();
         }
-        let order = settings
-            .clone()
-            .data_dir(net.data_dir(name))
-            .start(&node)
-            .unwrap();
+        let order = start_voter(settings.clone().data_dir(net.data_dir(name)), &node).unwrap();
         Self { node, order }
     }
 
@@ -49,7 +46,7 @@ impl Member {
     }
 }
 
-pub(crate) async fn three(net: &Network, settings: &Settings) -> [Member; 3] {
+pub(crate) async fn three(net: &Network, settings: &Raft) -> [Member; 3] {
     let a = Member::start(net, "a", settings, None).await;
     let b = Member::start(net, "b", settings, Some(&a.node)).await;
     let c = Member::start(net, "c", settings, Some(&a.node)).await;

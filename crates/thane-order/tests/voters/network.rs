@@ -1,6 +1,7 @@
 //! Voters and their storage under the faults of a test network.
 
 mod distance;
+mod embedding;
 mod overload;
 mod partial;
 mod renewals;
@@ -13,7 +14,7 @@ use thane::consistent::ConsistentError;
 use thane::consistent::{Election, Lock, LockOptions, Refusal, Step, Why};
 use thane::testing::Network;
 use thane::{Error, ErrorCode, ErrorKind, Event, Node};
-use thane_order::Order;
+use thane_order::Raft;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,7 +22,6 @@ const VOTERS: [&str; 3] = ["a", "b", "c"];
 
 struct Voter {
     node: Node,
-    _order: Order,
 }
 
 async fn start(net: &Network, name: &str) -> Voter {
@@ -30,15 +30,12 @@ async fn start(net: &Network, name: &str) -> Voter {
         .test_network(net)
         .seeds(VOTERS)
         .kv(true);
-    let (node, order) = Order::voters(VOTERS)
-        .data_dir(net.data_dir(name))
-        .start_node(builder)
+    let node = builder
+        .consensus(Raft::voters(VOTERS).data_dir(net.data_dir(name)))
+        .start()
         .await
         .unwrap();
-    Voter {
-        node,
-        _order: order,
-    }
+    Voter { node }
 }
 
 async fn start_all(net: &Network) -> [Voter; 3] {
@@ -147,15 +144,14 @@ async fn a_wiped_voter_returns_although_a_power_cut_has_lost_its_admission() {
 async fn wiped_voters_do_not_make_a_restarted_member_current() {
     const MINUTE: Duration = Duration::from_secs(60);
     let net = Network::new(7);
-    let snapshots = tempfile::tempdir().unwrap();
     let start_member = async || {
         let builder = Node::builder().name("m").test_network(&net).seeds(VOTERS);
-        let builder = builder.kv(true).snapshot_path(snapshots.path().join("m"));
-        let order = Order::voters(VOTERS).data_dir(net.data_dir("m"));
-        order.start_node(builder).await.unwrap()
+        let builder = builder.kv(true);
+        let order = Raft::voters(VOTERS).data_dir(net.data_dir("m"));
+        builder.consensus(order).start().await.unwrap()
     };
     let [_a, _b, c] = start_all(&net).await;
-    let (member, _order) = start_member().await;
+    let member = start_member().await;
     sleep(MINUTE).await;
     member.shutdown().await;
     c.node.kv().put("color", "blue").await.unwrap();
@@ -166,7 +162,7 @@ async fn wiped_voters_do_not_make_a_restarted_member_current() {
 
     net.partition(["a", "b", "m"], ["c"]);
     let (a, b) = (start(&net, "a").await, start(&net, "b").await);
-    let (member, _order) = start_member().await;
+    let member = start_member().await;
     sleep(2 * MINUTE).await;
     let side = [&member, &a.node, &b.node];
     let freshness = side.map(|node| node.kv().freshness().name());
@@ -277,10 +273,10 @@ async fn an_observer_learns_that_its_node_has_stopped() {
     let _leadership = lead(&a.node).await;
     let mut election = Election::new(&a.node, "job").await.unwrap();
     let (next, ()) = tokio::join!(
-        timeout(Duration::from_secs(60), election.next_leader()),
+        timeout(Duration::from_secs(60), election.changed()),
         net.crash("a")
     );
-    assert_eq!(next, Ok(None));
+    assert_eq!(next.unwrap().unwrap_err().code(), Some(ErrorCode::Stopped));
     assert_eq!(
         election.changed().await.unwrap_err().code(),
         Some(ErrorCode::Stopped)
@@ -299,7 +295,7 @@ async fn a_lock_without_voters_fails_when_its_wait_ends() {
         .unwrap();
     let voter = start(&net, "a").await;
     for (node, advice) in [
-        (&client, "Order::voters"),
+        (&client, "Builder::consensus"),
         (&voter.node, "have not joined yet"),
     ] {
         let attempt = Lock::acquire_with(
@@ -429,7 +425,7 @@ async fn a_free_lock_is_not_reported_as_held_when_the_voters_are_unreachable() {
 async fn locks_and_calls_report_that_the_node_has_not_joined() {
     let client = start_client(&Network::new(7), "absent").await;
     let call = client
-        .call_named("a", "echo", "", Duration::from_secs(1))
+        .call("a", "echo", "", Duration::from_secs(1))
         .await
         .unwrap_err();
     let lock = Lock::acquire(&client, "job").await.unwrap_err();
@@ -526,7 +522,7 @@ async fn calls_to_a_silent_member_leave_room_for_calls_to_other_members() {
     }
     let call = |member| {
         a.node
-            .call_named(member, "echo", "hello", Duration::from_millis(1))
+            .call(member, "echo", "hello", Duration::from_millis(1))
     };
     _ = call("b").await;
     sleep(Duration::from_secs(1)).await;
@@ -536,7 +532,7 @@ async fn calls_to_a_silent_member_leave_room_for_calls_to_other_members() {
     }
     assert_eq!(
         a.node
-            .call_named("c", "echo", "hello", Duration::from_secs(1))
+            .call("c", "echo", "hello", Duration::from_secs(1))
             .await
             .unwrap(),
         "hello"

@@ -3,7 +3,7 @@
 use tempfile::tempdir;
 use thane::consistent::Lock;
 use thane::{Builder, ErrorKind, Node};
-use thane_order::Order;
+use thane_order::Raft;
 
 fn builder(name: &str) -> Builder {
     Node::builder().name(name).bind("127.0.0.1:0").kv(true)
@@ -13,17 +13,15 @@ fn builder(name: &str) -> Builder {
 async fn one_directory_persists_the_node_and_its_voter_and_errors_are_typed() {
     let dir = tempdir().unwrap();
     let start = async |voters: &[&str]| {
-        Order::voters(voters.to_vec())
-            .data_dir(dir.path())
-            .start_node(builder("a"))
-            .await
+        let raft = Raft::voters(voters.to_vec()).data_dir(dir.path());
+        builder("a").consensus(raft).start().await
     };
     assert_eq!(
         start(&["a", "a"]).await.unwrap_err().kind(),
         ErrorKind::Invalid
     );
 
-    let (node, order) = start(&["a"]).await.unwrap();
+    let node = start(&["a"]).await.unwrap();
     assert_eq!(
         start(&["a"]).await.unwrap_err().kind(),
         ErrorKind::Conflict,
@@ -50,10 +48,9 @@ async fn one_directory_persists_the_node_and_its_voter_and_errors_are_typed() {
         .await
         .unwrap();
     client.shutdown().await;
-    order.stop().await;
     node.shutdown().await;
 
-    let (node, order) = start(&["a"]).await.unwrap();
+    let node = start(&["a"]).await.unwrap();
     assert!(node.kv().get("color").is_some());
     assert_eq!(
         node.consistent_kv()
@@ -64,7 +61,6 @@ async fn one_directory_persists_the_node_and_its_voter_and_errors_are_typed() {
             .value,
         "100"
     );
-    order.stop().await;
     node.shutdown().await;
 }
 
@@ -77,7 +73,10 @@ fn the_tutorial_shows_the_tested_example() {
             .collect::<Vec<_>>()
             .join("\n")
     };
-    let example = unindent(include_str!("../../examples/cache.rs"));
+    let example = unindent(concat!(
+        include_str!("../../examples/cache/main.rs"),
+        include_str!("../../examples/cache/tests.rs")
+    ));
     let blocks = tutorial
         .split("```rust,ignore\n")
         .skip(1)
@@ -86,7 +85,7 @@ fn the_tutorial_shows_the_tested_example() {
         .map(|block| example.contains(&unindent(block)))
         .collect();
     assert_eq!(
-        is_in_example, [true; 2],
-        "the tutorial's code must be copied from examples/cache.rs"
+        is_in_example, [true; 4],
+        "the tutorial's code must be copied from examples/cache"
     );
 }

@@ -39,7 +39,7 @@ fn topics(builder: Builder) -> Builder {
 }
 
 async fn call(node: &Node, name: &str, body: &'static str) -> Result<Bytes, CallError> {
-    node.call_named("server", name, body, DEADLINE).await
+    node.call("server", name, body, DEADLINE).await
 }
 
 async fn greet(request: Request) -> Result<String, Error> {
@@ -65,7 +65,8 @@ async fn named_and_numbered_calls_work_with_and_without_topics() {
 
         let mut incoming = server.answer_calls(40);
         let respond = async { incoming.next().await.unwrap().answer("pong") };
-        let (response, ()) = tokio::join!(caller.call("server", 40, "ping", DEADLINE), respond);
+        let (response, ()) =
+            tokio::join!(caller.call_service("server", 40, "ping", DEADLINE), respond);
         assert_eq!(response.unwrap(), "pong");
     }
 }
@@ -165,7 +166,7 @@ async fn a_member_without_topics_provides_no_built_in_service() {
     let (caller, server) = pair(topics, calls).await;
     let _incoming = server.answer_calls(31);
     assert_eq!(
-        caller.call("server", 31, "", DEADLINE).await,
+        caller.call_service("server", 31, "", DEADLINE).await,
         Err(CallError::NoService("server".into()))
     );
 }
@@ -218,17 +219,15 @@ async fn hung_handlers_are_canceled_and_hopeless_requests_are_not_retried() {
         .await
         .unwrap();
     for _ in 0..=QUEUE_MAX {
-        let result = node
-            .call_named("a", "hang", "", Duration::from_secs(1))
-            .await;
+        let result = node.call("a", "hang", "", Duration::from_secs(1)).await;
         assert_eq!(result, Err(CallError::NoAnswer("a".into())));
     }
     let too_large = vec![0; BODY_BYTES_MAX];
     let error = node
-        .call_named("a", "hang", too_large, Duration::MAX)
+        .call("a", "hang", too_large, Duration::MAX)
         .await
         .unwrap_err();
     assert_eq!(Error::from(error).kind(), ErrorKind::Invalid);
-    let unknown = node.call_named("a", "unknown", "", Duration::MAX).await;
+    let unknown = node.call("a", "unknown", "", Duration::MAX).await;
     assert!(matches!(unknown, Err(CallError::UnknownName { .. })));
 }

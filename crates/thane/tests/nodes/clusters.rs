@@ -1,8 +1,7 @@
 //! Members that join, communicate, leave and fail.
 
 use thane::{
-    Cause, Coalesce, CommandError, Event, JoinError, LifeState, Prune, SetTagsError, StartError,
-    Status, Tags,
+    Cause, Coalesce, CommandError, Event, JoinError, LifeState, Prune, SetTagsError, Status, Tags,
 };
 use thane_test_support::{skip, wait_until_async};
 
@@ -80,7 +79,7 @@ async fn several_addresses_are_all_tried_and_one_is_enough() {
 async fn sf_684_members_meet_over_ipv6() {
     let a = match builder("a").bind("[::1]:0").start().await {
         Ok(node) => node,
-        Err(StartError::Listen { error, .. }) if error.raw_os_error().is_some() => {
+        Err(error) if error.downcast_ref::<std::io::Error>().is_some() => {
             return skip("this machine has no IPv6");
         }
         Err(error) => panic!("{error}"),

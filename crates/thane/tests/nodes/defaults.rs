@@ -34,7 +34,7 @@ async fn a_node_that_other_hosts_reach_replicates_only_with_protection() {
     for enable in features {
         let refusal = enable(exposed()).start().await.unwrap_err();
         assert!(
-            matches!(refusal, StartError::Unprotected { .. }),
+            matches!(refusal.downcast_ref(), Some(StartError::Unprotected { .. })),
             "{refusal}"
         );
     }

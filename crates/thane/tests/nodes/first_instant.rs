@@ -106,8 +106,8 @@ async fn a_watch_is_synced_only_after_the_store_has_loaded() {
     a.kv().put("key", "value").await.unwrap();
     let b = builder(&net, "b").seeds(["a"]).start().await.unwrap();
     let mut watch = b.kv().watch("").unwrap();
-    assert!(matches!(watch.next_event().await, Some(KvEvent::Put(_))));
-    assert_eq!(watch.next_event().await, Some(KvEvent::Synced));
+    assert!(matches!(watch.next().await, Some(KvEvent::Put(_))));
+    assert_eq!(watch.next().await, Some(KvEvent::Synced));
 }
 
 #[tokio::test(start_paused = true)]
@@ -172,7 +172,7 @@ async fn a_stopped_node_does_not_look_healthy() {
         .await
         .unwrap_err();
     let call = a
-        .call_named("a", "echo", "", Duration::from_secs(1))
+        .call("a", "echo", "", Duration::from_secs(1))
         .await
         .unwrap_err();
     assert_eq!(

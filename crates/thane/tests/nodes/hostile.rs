@@ -123,7 +123,10 @@ async fn a_call_cannot_impersonate_another_member() {
         }
         callers
     });
-    assert_eq!(b.call("a", 1, "hello", DEADLINE).await.unwrap(), "hello");
+    assert_eq!(
+        b.call_service("a", 1, "hello", DEADLINE).await.unwrap(),
+        "hello"
+    );
     for (name, why) in [
         ("b", "a received no proof that the caller is b"),
         ("a", "\"a\" is the name of the member that was called"),

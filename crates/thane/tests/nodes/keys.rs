@@ -198,9 +198,13 @@ async fn without_encryption_there_are_no_keys_to_change() {
 #[tokio::test]
 async fn an_unusable_keyring_file_is_reported_with_serfs_message() {
     let directory = tempdir().unwrap();
-    let failed = async |builder: Builder| match builder.start().await.unwrap_err() {
-        error @ StartError::KeyringFile { .. } => error.to_string(),
-        other => panic!("{other}"),
+    let failed = async |builder: Builder| {
+        let error = builder.start().await.unwrap_err();
+        assert!(
+            matches!(error.downcast_ref(), Some(StartError::KeyringFile { .. })),
+            "{error}"
+        );
+        error.to_string()
     };
     let missing = directory.path().join("missing");
     assert_eq!(

@@ -50,7 +50,7 @@ async fn an_occupied_port_is_named_with_the_remedy() {
 #[tokio::test]
 async fn unusable_settings_are_reported_together_and_by_name() {
     let error = builder("").protocol(9).start().await.unwrap_err();
-    let StartError::Config(problems) = &error else {
+    let Some(StartError::Config(problems)) = error.downcast_ref() else {
         panic!("{error}")
     };
     let fields: Vec<_> = problems.iter().map(|problem| problem.field).collect();
@@ -111,7 +111,7 @@ async fn a_wildcard_node_talks_to_ipv4_members() {
         .await;
     let a = match a {
         Ok(node) => node,
-        Err(StartError::Listen { error, .. }) if error.raw_os_error().is_some() => {
+        Err(error) if error.downcast_ref::<std::io::Error>().is_some() => {
             return skip("this machine has no IPv6");
         }
         Err(error) => panic!("{error}"),

@@ -41,7 +41,10 @@ fn runtime() -> Runtime {
 #[test]
 fn without_a_runtime_that_can_run_it_no_node_starts() {
     let error = plainly(builder("a").start()).unwrap_err();
-    assert!(matches!(error, StartError::Runtime { .. }));
+    assert!(matches!(
+        error.downcast_ref(),
+        Some(StartError::Runtime { .. })
+    ));
     assert!(
         error.to_string().contains("no tokio runtime is running"),
         "{error}"

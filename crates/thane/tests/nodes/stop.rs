@@ -688,10 +688,9 @@ async fn a_running_call_finishes_with_its_writes_and_a_new_one_is_refused() {
         let late = async {
             sleep(SECOND).await;
             assert!(c.kv().put("late", "").await.is_err());
-            b.call_named("c", "job", "", 10 * SECOND).await
+            b.call("c", "job", "", 10 * SECOND).await
         };
-        let (running, late, ()) =
-            tokio::join!(a.call_named("c", "job", "", 10 * SECOND), late, stop);
+        let (running, late, ()) = tokio::join!(a.call("c", "job", "", 10 * SECOND), late, stop);
         assert_eq!(running.unwrap(), "done");
         assert!(matches!(late, Err(CallError::Busy(_))), "{late:?}");
         sleep(5 * SECOND).await;
@@ -710,7 +709,7 @@ async fn a_leave_does_not_wait_for_the_call_that_asked_for_it() {
     };
     c.serve("retire", retire).await.unwrap();
     let mut events = a.events();
-    let call = a.call_named("c", "retire", "", 60 * SECOND);
+    let call = a.call("c", "retire", "", 60 * SECOND);
     let has_left = |event: &thane::Event| matches!(event, thane::Event::Left(_)).then_some(());
     let (_, ((), time)) =
         tokio::join!(call, timed(super::event(&mut events, "c leaves", has_left)));

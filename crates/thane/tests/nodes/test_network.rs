@@ -130,8 +130,9 @@ async fn a_crashed_node_fails_and_returns_at_the_same_address() {
     let net = Network::new(1);
     let [a, b] = cluster_on(&net, ["a", "b"]).await;
     let start = async || builder("b").test_network(&net).seeds(["a"]).start().await;
-    let Err(StartError::Listen { error, .. }) = start().await else {
-        panic!("b is still running")
+    let refusal = start().await.unwrap_err();
+    let Some(StartError::Listen { error, .. }) = refusal.downcast_ref() else {
+        panic!("{refusal}")
     };
     assert!(error.to_string().contains("already running"), "{error}");
 

@@ -1,28 +1,12 @@
-//! Which side of a partition a node is on: the side with a quorum of the voters, or else the larger one.
+//! Which [side](crate::membership::side) of a partition a replica is on.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use thane_wire::stream::CALLS_LAYER;
 
 use crate::layer::{Layer, LayerContext};
-use crate::util::time::Time;
-
-/// Members that failed within this time of each other were probably lost to the same partition. If
-/// older failures counted, a cluster whose machines are routinely replaced without leaving would
-/// look partitioned.
-const OUTAGE_WINDOW: Duration = Duration::from_secs(300);
-
-/// Where a majority of the voters is, according to the member list.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Quorum {
-    Alive,
-    /// A majority has failed, and may be running on the other side of a partition.
-    Failed,
-    /// There are no voters, or no side can have a majority of them.
-    Nowhere,
-}
+pub(crate) use crate::membership::side::{Quorum, lost_together};
 
 impl Quorum {
     pub(crate) fn find(cx: &mut LayerContext<'_>) -> Self {
@@ -40,36 +24,14 @@ impl Quorum {
         is_lost: impl Fn(&str) -> bool,
     ) -> Self {
         let is_lost = |name: &str| is_lost(name) || cx.cx.is_outdated(name);
-        let alive = voters
-            .iter()
-            .filter(|name| cx.is_live(name) && !is_lost(name));
-        let failed = voters
-            .iter()
-            .filter(|name| cx.is_failed(name) || is_lost(name));
-        if alive.count() > voters.len() / 2 {
-            Self::Alive
-        } else if failed.count() > voters.len() / 2 {
-            Self::Failed
-        } else {
-            Self::Nowhere
-        }
+        let is_alive = |name: &str| cx.is_live(name) && !is_lost(name);
+        Self::count(voters, is_alive, |name| cx.is_failed(name) || is_lost(name))
     }
 }
 
 /// Returns the voters that the cluster has announced, if any.
 pub(crate) fn voters(cx: &mut LayerContext<'_>) -> Vec<String> {
     cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default()
-}
-
-/// Returns how many of these failures belong to the latest outage.
-pub(super) fn lost_together(failures: &[Time]) -> usize {
-    let Some(latest) = failures.iter().max() else {
-        return 0;
-    };
-    failures
-        .iter()
-        .filter(|at| latest.since(**at) <= OUTAGE_WINDOW)
-        .count()
 }
 
 /// Whether this node would not be cut off by the loss of `failed` peers, even if these live members
@@ -148,16 +110,4 @@ pub(crate) fn missing_former_members<'a>(
 /// A peer on this side may have introduced a member that is on the other.
 fn is_missing(cx: &LayerContext<'_>, name: &str) -> bool {
     !cx.cx.is_listed(name) || cx.is_failed(name) || cx.cx.partition_check.unreached.contains(name)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn old_failures_are_not_part_of_an_outage() {
-        let at = |seconds| Time::from_start(Duration::from_secs(seconds));
-        assert_eq!(lost_together(&[]), 0);
-        assert_eq!(lost_together(&[at(10), at(1000), at(20), at(990)]), 2);
-    }
 }

@@ -91,7 +91,13 @@ impl Default for Keep {
 }
 
 /// A topic's settings, which are the same on all members.
+///
+/// ```
+/// # use thane_core::topics::settings::{Order, Settings, Token};
+/// let settings = Settings::new(Order::Causal).token(Token::Ed25519);
+/// ```
 #[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
 pub struct Settings {
     /// The delivery order.
     pub order: Order,
@@ -122,18 +128,72 @@ impl Eq for Settings {}
 /// Settings as name-value strings, so that members running different releases agree on them.
 pub type Words = BTreeMap<String, String>;
 
+/// Yields the [words](Settings::to_words).
+impl IntoIterator for Settings {
+    type Item = (String, String);
+    type IntoIter = <Words as IntoIterator>::IntoIter;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.to_words().into_iter()
+    }
+}
+
 impl Settings {
+    /// Returns the default settings for this order.
+    pub fn new(order: Order) -> Self {
+        let token = match order {
+            // Otherwise any member with the gossip key could publish in the authority's name.
+            Order::Total => Token::Ed25519,
+            _ => Token::default(),
+        };
+        Self {
+            order,
+            token,
+            ..Self::default()
+        }
+    }
+
+    /// Sets how messages are verified.
+    #[must_use]
+    pub const fn token(self, token: Token) -> Self {
+        Self { token, ..self }
+    }
+
+    /// Sets how much history is kept.
+    #[must_use]
+    pub const fn keep(self, keep: Keep) -> Self {
+        Self { keep, ..self }
+    }
+
+    /// Sets whether publishing requires the authority. It applies only to a total order.
+    #[must_use]
+    pub const fn authority(self, authority: Authority) -> Self {
+        Self { authority, ..self }
+    }
+
+    /// Sets when messages spread. It applies only to a total order.
+    #[must_use]
+    pub const fn start(self, start: Start) -> Self {
+        Self { start, ..self }
+    }
+
+    /// Sets which messages share a total order.
+    #[must_use]
+    pub const fn shard(self, shard: Shard) -> Self {
+        Self { shard, ..self }
+    }
+
     /// Parses settings. Omitted settings take their defaults.
     ///
     /// # Errors
     /// Returns a message that names the invalid setting and its allowed values.
     pub fn from_words(words: &Words) -> Result<Self, String> {
-        let mut settings = Self::default();
         let is_total = words.get("order").is_some_and(|order| order == "total");
-        if is_total {
-            // Otherwise any member with the gossip key could publish in the authority's name.
-            settings.token = Token::Ed25519;
-        }
+        let mut settings = Self::new(if is_total {
+            Order::Total
+        } else {
+            Order::default()
+        });
         for (name, value) in words {
             let parsed = match name.as_str() {
                 "order" => one_of(value, &ORDERS).map(|order| settings.order = order),

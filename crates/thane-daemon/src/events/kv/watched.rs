@@ -228,7 +228,7 @@ impl Follower {
             return;
         }
         let Some(record) = &self.record else {
-            while let Some(update) = changes.next_event().await
+            while let Some(update) = changes.next().await
                 && self.report(update).await.is_some()
             {}
             return;
@@ -269,14 +269,14 @@ impl Follower {
                 Some(changes) => tokio::select! {
                     // Mark the change as pending before recording it.
                     biased;
-                    change = changes.next_event() => {
+                    change = changes.next() => {
                         self.report(change?).await?;
                         continue;
                     }
-                    update = all.next_event() => update?,
+                    update = all.next() => update?,
                 },
                 None => tokio::select! {
-                    update = all.next_event() => update?,
+                    update = all.next() => update?,
                     () = sleep(STALE_CHECK_INTERVAL), if is_listed && !unlisted.is_empty() => KvEvent::Synced,
                 },
             };

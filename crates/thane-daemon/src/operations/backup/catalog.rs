@@ -37,7 +37,7 @@ pub(super) async fn ensure_nothing_is_omitted(node: &Node) -> Result<(), Error> 
     };
     for member in members.iter().take(ASKED_MAX) {
         let name = &member.name;
-        let call = node.call(name, CATALOG_RECORDS_SERVICE, Bytes::new(), CALL_TIMEOUT);
+        let call = node.call_service(name, CATALOG_RECORDS_SERVICE, Bytes::new(), CALL_TIMEOUT);
         if call.await.is_ok_and(|response| response == NO_RECORDS) {
             return Ok(());
         }

@@ -31,7 +31,7 @@ const KEYS_PER_TURN: usize = 1024;
 pub(super) async fn wait_for_restore(kv: &Kv) -> Result<(), Error> {
     let mut changes = kv.watch(RESTORE_MARKER)?;
     _ = timeout(MARKER_TIMEOUT, async {
-        while kv.get(RESTORE_MARKER).is_some() && changes.next_event().await.is_some() {}
+        while kv.get(RESTORE_MARKER).is_some() && changes.next().await.is_some() {}
     })
     .await;
     Ok(())

@@ -30,7 +30,7 @@ impl Operation for ExamineMember {
         }
         match cx
             .node()
-            .call(
+            .call_service(
                 &self.member,
                 DIAGNOSIS_SERVICE,
                 wire::encode(&self.width),

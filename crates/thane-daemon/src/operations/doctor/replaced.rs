@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(crate) async fn keep_displaced_keys(agent: Arc<Agent>, data_dir: PathBuf) {
     let directory = agent
         .replaced_directory
-        .get_or_init(|| data_dir.join(thane_order::REPLACED_DIRECTORY));
+        .get_or_init(|| data_dir.join(thane_order::internal::REPLACED_DIRECTORY));
     let keep = |keys| {
         let manifest = Manifest {
             stale: true,

@@ -18,7 +18,7 @@ use thane::sync::lock;
 use thane::task::boxed;
 use thane::{CollectExt, Freshness, Node, State, Status};
 use thane_api::key_space::KeySpace;
-use thane_order::has_obsolete_log;
+use thane_order::internal::has_obsolete_log;
 use thane_term::local_time::unix_ms;
 
 use super::AskForKeys;
@@ -165,7 +165,7 @@ impl Survey {
         for batch in asked.chunks(at_once) {
             let calls = batch
                 .iter()
-                .map(|name| node.call(name, SURVEY_SERVICE, Vec::new(), TIMEOUT));
+                .map(|name| node.call_service(name, SURVEY_SERVICE, Vec::new(), TIMEOUT));
             responses.extend(join_all(calls).await);
         }
         for (name, response) in asked.iter().zip(responses) {
@@ -256,7 +256,7 @@ async fn ask_some(node: &Node, request: &[u8], count: usize) -> Vec<Response> {
     let bodies = join_all(
         asked
             .iter()
-            .map(|name| node.call(name, SURVEY_SERVICE, request.to_vec(), TIMEOUT)),
+            .map(|name| node.call_service(name, SURVEY_SERVICE, request.to_vec(), TIMEOUT)),
     )
     .await;
     bodies

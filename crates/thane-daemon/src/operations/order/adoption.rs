@@ -1,7 +1,6 @@
 //! An operator's choice between this cluster's Raft log and another.
 
 use thane::access::{Kind, Level};
-use thane::topics::authority::Question;
 use thane::topics::cluster_log::LogId;
 use thane::{Error, Node};
 use thane_wire::rpc::{AdoptLog, Adoption};
@@ -19,23 +18,15 @@ impl Operation for AdoptLog {
         let view = node.log_view().await.ok_or_else(|| {
             Error::unavailable("this agent has no Raft log yet; check 'thane voters'")
         })?;
-        let own = view.log.id;
-        if own == id {
-            return Err(Error::invalid(format!(
-                "{id} is this cluster's own log; give the ID of the other log, which 'thane doctor' \
-                 shows"
-            )));
-        }
-
         let mut adoption = Adoption::default();
-        adoption.own_log = own.to_string();
+        adoption.own_log = view.log.id.to_string();
         if self.force {
-            node.surrender_log(id).await?;
+            node.voters().surrender(id).await?;
             adoption.voter = node.name().to_owned();
             adoption.writes = view.writes_missing_in(id);
         } else {
             add_losses(node, id, &mut adoption).await;
-            adopt(node, own, id).await?;
+            node.voters().adopt(id).await?;
         }
         Ok(adoption)
     }
@@ -56,13 +47,4 @@ async fn add_losses(node: &Node, id: LogId, adoption: &mut Adoption) {
             adoption.voter = peer.name;
         }
     }
-}
-
-/// Between two clusters, this requires a quorum, so that a command on the wrong side changes nothing.
-/// After a recovery, the voters may be waiting for this very command.
-async fn adopt(node: &Node, own: LogId, id: LogId) -> Result<(), Error> {
-    if own.origin != id.origin {
-        node.ask_authority(0, &Question::Ends(Vec::new())).await?;
-    }
-    node.adopt_logs(&[id]).await
 }

@@ -43,7 +43,7 @@ impl Selected {
                     keys.contains(key) || (has_prefix && principal.sees(Kind::Key, key))
                 };
                 while let KvEvent::Put(Entry { key, .. }) | KvEvent::Deleted(key) =
-                    watch.next_event().await.ok_or(CommandError::Stopped)?
+                    watch.next().await.ok_or(CommandError::Stopped)?
                     && !is_selected(&key)
                 {
                     consume_budget().await;

@@ -82,7 +82,7 @@ impl Waiting {
 
 /// Forwards changes until the node stops or the API is dropped.
 async fn follow(waiting: Weak<Waiting>, mut changes: Watch) {
-    while let Some(update) = changes.next_event().await {
+    while let Some(update) = changes.next().await {
         let Some(waiting) = waiting.upgrade() else {
             return;
         };

@@ -9,7 +9,8 @@ use axum::http::StatusCode;
 use tempfile::{TempDir, tempdir};
 use thane::{Coalesce, Prune};
 use thane_http::{Api, BoxFuture, Control, KeysFrom, Limits, Settings, Site};
-use thane_order::Order;
+use thane_order::Raft;
+use thane_order::internal::{RunningVoter, start_voter};
 use thane_services::Registry;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -24,7 +25,7 @@ pub(crate) struct Agent {
     pub backend: Backend,
     tasks: Vec<JoinHandle<()>>,
     /// The voter and its data directory.
-    voter: Option<(Order, TempDir)>,
+    voter: Option<(RunningVoter, TempDir)>,
 }
 
 impl Drop for Agent {
@@ -96,10 +97,7 @@ impl Agent {
         let mut agent = Self::start_with(name, settings, Limits::default(), Router::new()).await;
         let folder = tempdir().unwrap();
         agent.voter = Some((
-            Order::voters([name])
-                .data_dir(folder.path())
-                .start(&agent.node)
-                .unwrap(),
+            start_voter(Raft::voters([name]).data_dir(folder.path()), &agent.node).unwrap(),
             folder,
         ));
         agent

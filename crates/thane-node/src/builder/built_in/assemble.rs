@@ -44,8 +44,7 @@ pub(in crate::builder) fn start(
     let storage = storage.map(write_behind);
 
     let has_services = core.config().services;
-    let (inner, events, driver) = driver::prepare(core, transport, tls, files, storage, registry)?;
-    let node = Node { inner };
+    let (node, events, driver) = driver::prepare(core, transport, tls, files, storage, registry)?;
     if has_services {
         let catalog = node.services().catalog().clone();
         // A node without seeds counts as loaded from the start, so put the restored records in the

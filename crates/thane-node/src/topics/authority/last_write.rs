@@ -120,7 +120,7 @@ impl Node {
                 calls.spawn(Box::pin(async move {
                     let question = Question::Status.encode();
                     let response = node
-                        .call(&voter, service(group), question, CALL_TIMEOUT)
+                        .call_service(&voter, service(group), question, CALL_TIMEOUT)
                         .await;
                     WriteMark::after::<Answer>(&response.ok()?).map(|_| voter)
                 }));
@@ -145,7 +145,7 @@ impl Node {
             };
             let request = hints.after(&Question::Status);
             for _ in (0..REPORT_ATTEMPTS).filter(|_| hints.last_write.is_some()) {
-                let call = self.call(&voter, service(group), request.clone(), CALL_TIMEOUT);
+                let call = self.call_service(&voter, service(group), request.clone(), CALL_TIMEOUT);
                 if call.await.is_ok() {
                     break;
                 }

@@ -44,7 +44,7 @@ impl Node {
         for Voter { name, .. } in voters {
             let request = Question::Change(Change::Lead(name.clone())).encode();
             let response = self
-                .call(self.name(), service(group), request, HANDOVER_TIMEOUT)
+                .call_service(self.name(), service(group), request, HANDOVER_TIMEOUT)
                 .await;
             match response.as_deref().map(Answer::decode) {
                 Ok(Ok(Answer::Done)) => {

@@ -15,7 +15,6 @@ const VOTERS: [&str; 3] = ["a", "b", "c"];
 /// A member with a store.
 struct Host {
     node: Node,
-    order: Order,
 }
 
 impl Host {
@@ -25,17 +24,16 @@ impl Host {
             .test_network(net)
             .kv(true)
             .seeds(seeds.to_vec());
-        let (node, order) = Order::voters(voters.to_vec())
-            .data_dir(net.data_dir(name))
-            .start_node(builder)
+        let node = builder
+            .consensus(Raft::voters(voters.to_vec()).data_dir(net.data_dir(name)))
+            .start()
             .await
             .unwrap();
-        Self { node, order }
+        Self { node }
     }
 
     async fn stop(self) {
         self.node.shutdown().await;
-        self.order.stop().await;
     }
 
     /// Writes a consistent key, and a key of the store.

@@ -27,7 +27,9 @@ async fn leadership(voter: &Node) -> (String, u64) {
 async fn transfer(via: &Node, successor: &str) {
     let (leader, _) = leadership(via).await;
     let request = Question::Change(Change::Lead(successor.to_owned())).encode();
-    let response = via.call(&leader, service(0), request, 20 * SECOND).await;
+    let response = via
+        .call_service(&leader, service(0), request, 20 * SECOND)
+        .await;
     assert_eq!(Answer::decode(&response.unwrap()), Ok(Answer::Done));
     sleep(5 * SECOND).await;
 }
@@ -106,8 +108,8 @@ async fn a_far_voter_helps_to_form_a_cluster_and_returns_with_an_empty_disk() {
     c.node.abort().await;
     drop(c);
     let builder = Node::builder().name("c").test_network(&net).seeds(VOTERS);
-    let order = Order::voters(VOTERS).data_dir(net.data_dir("empty"));
-    let _c = order.start_node(builder.kv(true)).await.unwrap();
+    let order = Raft::voters(VOTERS).data_dir(net.data_dir("empty"));
+    let _c = builder.kv(true).consensus(order).start().await.unwrap();
     move_away(&net, "c", 600);
     sleep(120 * SECOND).await;
     net.partition(["b"], ["a", "c"]);

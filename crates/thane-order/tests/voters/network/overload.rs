@@ -13,23 +13,16 @@ pub(super) async fn distant_member(net: &Network) -> (Voter, Node, ConsistentKv)
             .seeds(["a"])
             .locks(true)
     };
-    let (node, order) = Order::voters(["a"])
-        .data_dir(net.data_dir("a"))
-        .start_node(builder("a"))
+    let node = builder("a")
+        .consensus(Raft::voters(["a"]).data_dir(net.data_dir("a")))
+        .start()
         .await
         .unwrap();
     let member = builder("far").start().await.unwrap();
     let kv = member.consistent_kv().await.unwrap();
     kv.put("ready", "").await.unwrap();
     net.delay(Duration::from_millis(200));
-    (
-        Voter {
-            node,
-            _order: order,
-        },
-        member,
-        kv,
-    )
+    (Voter { node }, member, kv)
 }
 
 fn flood(kv: &ConsistentKv) -> JoinSet<(String, Result<u64, Error>)> {
@@ -191,14 +184,14 @@ async fn any_full_voter_stops_ordered_messages_but_not_locks() {
             let builder = Node::builder().name(name).test_network(&net).seeds(VOTERS);
             let builder = builder.topic_memory(if name == small { 500_000 } else { 1 << 30 });
             voters.push(
-                Order::voters(VOTERS)
-                    .data_dir(net.data_dir(name))
-                    .start_node(builder)
+                builder
+                    .consensus(Raft::voters(VOTERS).data_dir(net.data_dir(name)))
+                    .start()
                     .await
                     .unwrap(),
             );
         }
-        let node = &voters[usize::from(small == "a")].0;
+        let node = &voters[usize::from(small == "a")];
         let lock = lead(node).await;
         node.create_topic("t", [("order", "total")]).await.unwrap();
         net.crash("c").await;

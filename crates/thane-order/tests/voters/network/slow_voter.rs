@@ -8,7 +8,8 @@ use super::*;
 
 async fn has_caught_up(leader: &Node, follower: &str) -> bool {
     let question = Question::Status.encode();
-    let response = leader.call(leader.name(), service(0), question, Duration::from_secs(10));
+    let response =
+        leader.call_service(leader.name(), service(0), question, Duration::from_secs(10));
     let Ok(Answer::Status(status)) = Answer::decode(&response.await.unwrap()) else {
         panic!("the leader has no status");
     };

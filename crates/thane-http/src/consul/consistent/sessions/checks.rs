@@ -56,7 +56,7 @@ pub(super) async fn tell_member(node: &Node, session: &Session) -> Result<(), Ap
     if member == node.name() || session.checks.iter().all(|check| check == MEMBER_CHECK) {
         return Ok(());
     }
-    let call = node.call(member, BOUND_SESSION_SERVICE, Bytes::new(), TELL_TIMEOUT);
+    let call = node.call_service(member, BOUND_SESSION_SERVICE, Bytes::new(), TELL_TIMEOUT);
     match call.await {
         Err(CallError::NoService(_)) => Err(ApiError::internal(format!(
             "The agent '{member}' does not watch the checks of sessions; give it an HTTP address \

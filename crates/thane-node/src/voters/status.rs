@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use thane::topics::authority::{Card, Voter, VoterStatus};
-use thane::{CollectExt, Node};
-use thane_api::quorum::{NEW_DISK, TOO_SLOW, distinct_voters};
+use thane_wire::CollectExt;
 use thane_wire::rpc::{OrderVoter, VoterState};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::POLL_INTERVAL;
+use super::quorum::{NEW_DISK, TOO_SLOW, distinct_voters};
+use crate::node::Node;
+use crate::topics::authority::{Card, Voter, VoterStatus};
 
 /// Maximum time to wait for a voter's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,12 +46,15 @@ struct Reports {
 
 impl Reports {
     async fn collect(node: &Node, card: &Card, group: u32) -> Self {
-        let voters = card.voters.iter();
-        let requests = voters
-            .clone()
-            .map(|name| node.voter_status(name, group, STATUS_TIMEOUT));
-        let statuses = join_all(requests).await;
-        Self::new(voters.cloned().zip(statuses).collect_map())
+        let mut requests = JoinSet::new();
+        for name in card.voters.clone() {
+            let node = node.clone();
+            requests.spawn(async move {
+                let status = node.voter_status(&name, group, STATUS_TIMEOUT).await;
+                (name, status)
+            });
+        }
+        Self::new(requests.join_all().await.into_iter().collect_map())
     }
 
     fn new(statuses: BTreeMap<String, Option<VoterStatus>>) -> Self {
@@ -319,7 +323,7 @@ fn problem<'a>(name: &str, status: &'a VoterStatus) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
-    use thane_api::quorum::{Outlook, is_unreached_leader};
+    use crate::voters::quorum::{Outlook, is_unreached_leader};
 
     use super::*;
 

@@ -1,7 +1,8 @@
 //! Whether the voters have a quorum, and how many more of them may fail.
 
-use thane::topics::authority::Voter;
 use thane_wire::rpc::{OrderVoter, VoterState};
+
+use crate::topics::authority::Voter;
 
 /// The problem of a voter whose vote belongs to a disk that it no longer has.
 pub const NEW_DISK: &str = "it started with an empty data directory and has no vote yet";
@@ -36,7 +37,9 @@ pub struct Outlook {
     pub needed: usize,
     /// The number of voters that could vote now.
     pub there: usize,
+    /// The number of voters.
     pub voters: usize,
+    /// The group that these figures describe.
     pub group: u64,
 }
 
@@ -82,6 +85,17 @@ impl Outlook {
             voters: all,
             group,
         }
+    }
+
+    /// The voters that are missing, if nothing can be ordered.
+    pub fn missing<'a>(&self, voters: &'a [OrderVoter]) -> impl Iterator<Item = &'a OrderVoter> {
+        let Self { works, group, .. } = *self;
+        let is_missing = move |voter: &&OrderVoter| {
+            !works
+                && voter.group == group
+                && (voter.state == VoterState::Unreachable || voter.state == VoterState::Rests)
+        };
+        voters.iter().filter(is_missing)
     }
 }
 

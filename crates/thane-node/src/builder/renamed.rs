@@ -26,8 +26,8 @@ pub(super) fn forget_members(snapshot: &Path, own_name: &str) {
     }
     match fs::remove_file(snapshot) {
         Ok(()) => {
-            info!(target: "agent", "not rejoining the members that this data directory knew under another name");
+            info!(target: "thane::serf", "not rejoining the members that this data directory knew under another name");
         }
-        Err(error) => warn!(target: "agent", "cannot delete {}: {error}", snapshot.display()),
+        Err(error) => warn!(target: "thane::serf", "cannot delete {}: {error}", snapshot.display()),
     }
 }
