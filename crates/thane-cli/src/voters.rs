@@ -5,7 +5,6 @@ mod directory;
 mod resize;
 mod table;
 
-
 use thane::ErrorKind;
 use thane::voters::quorum::Outlook;
 use thane_api::client::RpcError;

@@ -630,10 +630,17 @@ impl Builder {
         };
         match self.host.offload(open).await {
             Err(error) if !is_required => {
-                tracing::error!(target: "thane::serf", kind = "snapshot_error", "{error}; until that is fixed, this node does not remember its cluster across \
-                     restarts");
                 let open = move || snapshot::open_read_only(path, rejoin_after_leave);
-                Ok(self.host.offload(open).await.ok())
+                let opened = self.host.offload(open).await.ok();
+                // Overwriting a file that could not be read would lose its members.
+                let step = if opened.is_some() {
+                    ""
+                } else {
+                    " and the node is restarted"
+                };
+                tracing::error!(target: "thane::serf", kind = "snapshot_error", "{error}; until that is fixed{step}, this node does not remember its cluster \
+                     across restarts");
+                Ok(opened)
             }
             opened => opened.map(Some),
         }

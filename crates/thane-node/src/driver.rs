@@ -11,6 +11,7 @@
 
 mod admission;
 mod command;
+mod dropped;
 pub(crate) mod events;
 #[cfg(feature = "layers")]
 mod features;
@@ -240,8 +241,7 @@ impl Driver {
         self.drain();
         let stopped = self.serve().await;
         if stopped == Stopped::Dropped {
-            let now = self.now();
-            crate::stop::report_drop(&mut self.core, now);
+            self.report_drop();
         }
         self.handle(Input::Stopping);
         // Pending callers will get no response.

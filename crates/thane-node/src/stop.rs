@@ -15,15 +15,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use thane_core::{CommandError, Input, Member, Node as Core, Outcome, Status, Time};
+use thane_core::{CommandError, Input, Member, Node as Core, Outcome, Status};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::LeaveError;
 use crate::node::Node;
-use crate::recorded_node::RecordedNode;
 use crate::stop_gate::{Activities, Phase, exempt_current_call};
-use crate::unshared::Unshared;
+use crate::unshared::{Unshared, fate};
 
 /// Maximum time for the running calls, each of which also ends with its caller's timeout.
 const CALLS_LIMIT: Duration = Duration::from_secs(30);
@@ -382,29 +381,7 @@ impl Node {
     }
 
     async fn report_unshared(&self, unshared: Unshared) {
-        let fate = fate(self.read(replicas::has_disk).await == Some(true));
+        let fate = self.read(fate).await.unwrap_or_default();
         tracing::error!(target: "thane::driver", kind = "handover_failed", "stopping although no other member has taken {unshared}; {fate}");
-    }
-}
-
-/// Logs the data that a node takes with it when its last handle is dropped.
-pub(crate) fn report_drop(core: &mut RecordedNode, now: Time) {
-    let step = replicas::last_step(core, now);
-    let unshared = Unshared {
-        events: core.user_events_being_sent() as u64,
-        ..step.unshared
-    };
-    if !unshared.is_empty() && !step.is_last_member && core.members().nth(1).is_some() {
-        let fate = fate(replicas::has_disk(core));
-        tracing::error!(target: "thane::driver", kind = "handover_skipped", "the node's last handle was dropped before another member had confirmed {unshared}; \
-             {fate}. Call Node::shutdown or Node::leave first");
-    }
-}
-
-fn fate(has_disk: bool) -> &'static str {
-    if has_disk {
-        "only this member's disk has that data, so keep it, and start this member again"
-    } else {
-        "that data is lost, unless a member has received it without confirming"
     }
 }

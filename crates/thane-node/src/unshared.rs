@@ -2,6 +2,10 @@
 
 use std::fmt;
 
+use thane_core::Node as Core;
+#[cfg(feature = "layers")]
+use thane_core::handover;
+
 /// The data that no other member is known to have.
 ///
 /// The counts are upper bounds: a member may have received a change, and been cut off before it could
@@ -20,6 +24,17 @@ pub struct Unshared {
 }
 
 impl Unshared {
+    /// The data of the replicas, without user events.
+    #[cfg(feature = "layers")]
+    pub(crate) const fn of(status: &handover::Status) -> Self {
+        Self {
+            writes: status.writes,
+            messages: status.messages,
+            records: status.records,
+            events: 0,
+        }
+    }
+
     /// Whether other members have everything.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -45,4 +60,17 @@ impl fmt::Display for Unshared {
             [others @ .., last] => write!(f, "{} and {last}", others.join(", ")),
         }
     }
+}
+
+/// Says what becomes of the data that this node has not handed over.
+#[cfg_attr(
+    not(feature = "layers"),
+    expect(unused_variables, reason = "only the layers have a storage")
+)]
+pub(crate) fn fate(core: &Core) -> &'static str {
+    #[cfg(feature = "layers")]
+    if handover::has_disk(core.config()) {
+        return "only this member's disk has that data, so keep it, and start this member again";
+    }
+    "that data is lost, unless a member has received it without confirming"
 }

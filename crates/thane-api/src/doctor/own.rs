@@ -418,7 +418,8 @@ fn files(view: &View) -> impl Iterator<Item = Finding> {
             "snapshot" => (
                 Severity::Error,
                 "Free disk space, or make the file and its directory writable; the agent keeps \
-                 retrying. If it restarts before the write succeeds, it may not find its cluster.",
+                 retrying. If it restarts before the write succeeds, it may not find its cluster. \
+                 If it could not read the file, restart it once it can.",
             ),
             "history" | "handlers" => (
                 Severity::Warning,

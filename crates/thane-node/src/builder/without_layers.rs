@@ -75,7 +75,9 @@ pub(super) fn start(
     files: Files,
 ) -> Result<(Node, Events), StartError> {
     let registry = Registry::new(core.host.clone(), AdmissionState::default());
-    let (node, events, driver) = driver::prepare(core, transport, None, files, None, registry)?;
+    let ((inner, owner), events, driver) =
+        driver::prepare(core, transport, None, files, None, registry)?;
     tokio::spawn(boxed(driver));
-    Ok((node, events))
+    let owner = Some(owner);
+    Ok((Node { inner, owner }, events))
 }

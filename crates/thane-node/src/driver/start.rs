@@ -18,7 +18,6 @@ use crate::advertise;
 use crate::disk_writer::{DiskWriter, Keep};
 use crate::error::StartError;
 use crate::keyring_file::KeyringWriter;
-use crate::node::Node;
 use crate::notice_limit::NoticeLimit;
 use crate::recorded_node::RecordedNode;
 use crate::secure::{Secure, Tls};
@@ -30,7 +29,10 @@ const PACKET_BYTES_MAX: usize = 65_535;
 /// Maximum number of commands queued for the driver. Additional callers wait.
 pub(super) const COMMANDS_MAX: usize = 64;
 
-/// Sets up a driver on sockets that are already open. Returns its first handle, a
+/// What the first handle of a node consists of.
+pub(crate) type Shares = (Arc<Inner>, Arc<Owner>);
+
+/// Sets up a driver on sockets that are already open. Returns the state for its handles, a
 /// subscription to all its events, and the future that runs it. `storage` receives the records of
 /// Thane's own layers.
 pub(crate) fn prepare(
@@ -52,7 +54,7 @@ pub(crate) fn prepare(
         features,
         layers,
     }: Registry,
-) -> Result<(Node, Events, impl Future<Output = ()> + Send), StartError> {
+) -> Result<(Shares, Events, impl Future<Output = ()> + Send), StartError> {
     let flush_max = core.config().tcp_timeout;
     let writer = DiskWriter::start(&host, files.records, None)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
@@ -141,9 +143,8 @@ pub(crate) fn prepare(
         accept_notices: NoticeLimit::default(),
         must_stop: None,
     });
-    let owner = Some(owner);
     Ok((
-        Node { inner, owner },
+        (inner, owner),
         events,
         supervise(
             driver,

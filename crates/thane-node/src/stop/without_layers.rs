@@ -7,11 +7,8 @@
     reason = "the other build awaits the driver"
 )]
 
-use thane_core::{Node as Core, Time};
-
 use super::Step;
 use crate::node::Node;
-use crate::recorded_node::RecordedNode;
 
 impl Node {
     pub(super) async fn stop_taking_replicas(&self) {}
@@ -23,12 +20,4 @@ impl Node {
     }
 
     pub(super) async fn hand_over_groups(&self) {}
-}
-
-pub(super) const fn has_disk(_: &Core) -> bool {
-    false
-}
-
-pub(super) fn last_step(_: &mut RecordedNode, _: Time) -> Step {
-    Step::default()
 }

@@ -716,3 +716,59 @@ async fn a_leave_does_not_wait_for_the_call_that_asked_for_it() {
     assert!(time < 5 * SECOND, "{time:?}");
     c.shutdown().await;
 }
+
+/// Collects the messages that are logged on this thread.
+#[derive(Clone, Default)]
+struct Log(std::sync::Arc<std::sync::Mutex<String>>);
+
+impl tracing::Subscriber for Log {
+    fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
+        true
+    }
+
+    fn event(&self, event: &tracing::Event<'_>) {
+        event.record(
+            &mut |_: &tracing::field::Field, value: &dyn std::fmt::Debug| {
+                std::fmt::write(&mut *self.0.lock().unwrap(), format_args!("{value:?} ")).unwrap();
+            },
+        );
+    }
+
+    fn new_span(&self, _: &tracing::span::Attributes<'_>) -> tracing::span::Id {
+        tracing::span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}
+    fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
+    fn enter(&self, _: &tracing::span::Id) {}
+    fn exit(&self, _: &tracing::span::Id) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_node_logs_the_writes_that_no_member_has() {
+    for is_cut_off in [false, true] {
+        let log = Log::default();
+        let _logging = tracing::subscriber::set_default(log.clone());
+        let net = Network::new(1);
+        let builder = |name| {
+            Node::builder()
+                .name(name)
+                .test_network(&net)
+                .seeds(["a"])
+                .kv(true)
+        };
+        let _a = builder("a").start().await.unwrap();
+        let b = builder("b").start().await.unwrap();
+        sleep(10 * SECOND).await;
+        if is_cut_off {
+            net.partition(["a"], ["b"]);
+        }
+        b.kv().put("color", "blue").await.unwrap();
+        sleep(120 * SECOND).await;
+        let weak = b.downgrade();
+        drop(b);
+        weak.stopped().await;
+        let logged = log.0.lock().unwrap().contains("handover_skipped");
+        assert_eq!(logged, is_cut_off);
+    }
+}

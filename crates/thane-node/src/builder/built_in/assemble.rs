@@ -44,7 +44,10 @@ pub(in crate::builder) fn start(
     let storage = storage.map(write_behind);
 
     let has_services = core.config().services;
-    let (node, events, driver) = driver::prepare(core, transport, tls, files, storage, registry)?;
+    let ((inner, owner), events, driver) =
+        driver::prepare(core, transport, tls, files, storage, registry)?;
+    let owner = Some(owner);
+    let node = Node { inner, owner };
     if has_services {
         let catalog = node.services().catalog().clone();
         // A node without seeds counts as loaded from the start, so put the restored records in the
