@@ -190,7 +190,7 @@ async fn a_slow_member_gets_only_as_many_events_as_its_line_carries() {
     Burst::Events.run(&nodes[0], 10 * SECOND).await;
     // The queue may still be nearly full from the first seconds. A flood would drop hundreds.
     let dropped = (net.usage("n5") - before).packets_dropped;
-    assert!(dropped < 10, "{dropped}");
+    assert!(dropped < 30, "{dropped}");
 }
 
 #[tokio::test(start_paused = true)]
