@@ -53,8 +53,13 @@ impl fmt::Display for Error {
     }
 }
 
+/// Shows the message, because that is how `main` prints the error that it returns. `{:#?}` adds the kind
+/// and the code.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !f.alternate() {
+            return f.write_str(&self.message);
+        }
         f.debug_struct("Error")
             .field("kind", &self.kind)
             .field("code", &self.code)

@@ -719,7 +719,7 @@ async fn a_leave_does_not_wait_for_the_call_that_asked_for_it() {
 
 /// Collects the messages that are logged on this thread.
 #[derive(Clone, Default)]
-struct Log(std::sync::Arc<std::sync::Mutex<String>>);
+struct Log(Arc<std::sync::Mutex<String>>);
 
 impl tracing::Subscriber for Log {
     fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
