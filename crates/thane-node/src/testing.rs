@@ -63,7 +63,8 @@
 //! The seed determines the nodes' random numbers and which packets are lost, and the wall clock
 //! always starts at the same time. The same seed therefore gives the same run, provided that the
 //! test itself is deterministic. Tokio has a generator that cannot be seeded, so write `biased;` in
-//! a `tokio::select!` whose branches can be ready at the same instant.
+//! a `tokio::select!` whose branches can be ready at the same instant. The Raft library uses that
+//! generator too, so the order of a voter's simultaneous messages can differ between runs.
 //!
 //! Snapshots of the member list and recordings are still written by real threads, and token expiry
 //! follows the real clock. Keys that nodes generate on a test network are predictable: never reuse

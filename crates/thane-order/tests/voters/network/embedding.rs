@@ -226,39 +226,3 @@ async fn a_subscription_loses_and_repeats_nothing_between_its_stream_and_its_met
     let rest: Vec<_> = messages.map(|it| it.unwrap_err().kind()).collect().await;
     assert_eq!(rest, [ErrorKind::NotFound]);
 }
-
-/// Returns the recordings of three voters, which have every input of their cores.
-fn recordings(seed: u64) -> Vec<Vec<u8>> {
-    let directory = tempfile::tempdir().unwrap();
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_all().start_paused(true).build().unwrap();
-    runtime.block_on(async {
-        let net = Network::new(seed);
-        net.loss(0.02);
-        let mut nodes = Vec::new();
-        for name in VOTERS {
-            let builder = Node::builder().name(name).test_network(&net).seeds(VOTERS);
-            let builder = builder.kv(true).record(directory.path().join(name));
-            let raft = Raft::voters(VOTERS).data_dir(net.data_dir(name));
-            nodes.push(builder.consensus(raft).start().await.unwrap());
-        }
-        let _first = lead(&nodes[0]).await;
-        net.pause("a");
-        lead(&nodes[1]).await.put("job", "b").await.unwrap();
-        net.resume("a");
-        sleep(MINUTE).await;
-        for node in nodes {
-            node.shutdown().await;
-        }
-    });
-    VOTERS
-        .map(|name| std::fs::read(directory.path().join(name)).unwrap())
-        .into()
-}
-
-#[test]
-fn one_seed_gives_one_run() {
-    let first = recordings(1);
-    assert!(first == recordings(1), "two runs of one seed differ");
-    assert!(first != recordings(2), "the seed has no effect");
-}
