@@ -22,6 +22,7 @@ impl<T> InFlight<T> {
         *lock(&self.0) = Some(Box::pin(call));
     }
 
+    #[cfg(feature = "layers")]
     pub(crate) fn cancel(&self) {
         *lock(&self.0) = None;
     }
