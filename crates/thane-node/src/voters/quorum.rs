@@ -91,9 +91,10 @@ impl Outlook {
     pub fn missing<'a>(&self, voters: &'a [OrderVoter]) -> impl Iterator<Item = &'a OrderVoter> {
         let Self { works, group, .. } = *self;
         let is_missing = move |voter: &&OrderVoter| {
-            !works
-                && voter.group == group
-                && (voter.state == VoterState::Unreachable || voter.state == VoterState::Rests)
+            let is_needed = !works && voter.group == group;
+            let is_down =
+                voter.state == VoterState::Unreachable || voter.state == VoterState::Rests;
+            is_needed && is_down
         };
         voters.iter().filter(is_missing)
     }
